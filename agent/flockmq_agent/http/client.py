@@ -29,6 +29,12 @@ class HttpClient(NamedTuple):
         return self.admitted.described("a program on this device")
 
     @property
+    def login(self) -> str:
+        """Like `name`, but empty for a client that has not said who it is."""
+        user = self.admitted.user
+        return "" if user is not None and not user.name else self.admitted.described("")
+
+    @property
     def is_confined(self) -> bool:
         """Whether the ACL limits the client's topics. HTTP and gRPC show all topics, so they refuse such a client."""
         access = self.admitted.access

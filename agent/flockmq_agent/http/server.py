@@ -205,17 +205,19 @@ class HttpServer:
         name, password = name_and_password(credentials, self._admission.users)
         if connection.transport is None:
             raise web.HTTPBadRequest  # the client has disconnected
+        if name is None and self._admission.needs_password(connection.transport):
+            raise _challenge()  # no refused login: a browser sends a password only when it is asked
         try:
             admitted = await self._admission.admit(name, password, connection.transport)
         except ClientRefusedError as refusal:
-            raise self._refusal(refusal) from None
+            raise self._refusal(refusal, request) from None
         connection.credentials = credentials
         secured = self._admission.trust is not None
         has_key = bool(self._config.operator) and self._admission.users is None
         connection.client = HttpClient(admitted, self._node.device, secured, has_key)
         return connection.client
 
-    def _refusal(self, refusal: ClientRefusedError) -> web.HTTPException:
+    def _refusal(self, refusal: ClientRefusedError, request: web.Request) -> web.HTTPException:
         if refusal.code == REFUSED_UNAVAILABLE:
             return web.HTTPTooManyRequests(
                 text="passwords cannot be checked now; try again later\n",
@@ -223,9 +225,15 @@ class HttpServer:
             )
         if self._tls is not None and self._admission.logins is None:
             return web.HTTPForbidden(text="a valid certificate of the fleet is required\n")
-        return web.HTTPUnauthorized(
-            text="a user's name and password are required\n", headers=_LOGIN
-        )
+        has_login = hdrs.AUTHORIZATION in request.headers or request.get_extra_info("peercert")
+        if has_login and hdrs.ORIGIN in request.headers:
+            # After a challenge, the browser would hold an open page's request until it times out.
+            return web.HTTPForbidden(text="the password or the certificate is no longer valid\n")
+        return _challenge()
+
+
+def _challenge() -> web.HTTPException:
+    return web.HTTPUnauthorized(text="a user's name and password are required\n", headers=_LOGIN)
 
 
 async def _on_response(request: web.Request, response: web.StreamResponse) -> None:

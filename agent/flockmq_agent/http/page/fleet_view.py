@@ -10,11 +10,12 @@ from collections import ChainMap
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
+from flockmq_agent.contract.payloads.resources import STOP_ON, STOP_UNHEARD
 from flockmq_agent.core.interfaces.sensor import silent_sensors
 from flockmq_agent.http.page import floor_records
 from flockmq_agent.http.page.caption import read_caption
 from flockmq_agent.http.page.commands import command_records
-from flockmq_agent.http.page.limits import OBSTACLES_MAX, QUIET_S, SHARED_MAX
+from flockmq_agent.http.page.limits import LIVE_NS, OBSTACLES_MAX, QUIET_S, SHARED_MAX
 from flockmq_agent.http.page.results import result_record
 from flockmq_agent.http.page.shared_state import shared_record
 from flockmq_agent.world.kinds.registry import NAMED_KINDS
@@ -124,6 +125,7 @@ class FleetView:
             "running": ViewSection(_running),
             "decisions": ViewSection(_decision),
             "results": ViewSection(result_record),
+            "dated": ViewSection(_unchanged),
             "readings": ViewSection(_reading),
         }
         self._shared: dict[str, ViewSection[str, Any]] = {
@@ -170,6 +172,11 @@ class FleetView:
             "running": world.model_status,
             "decisions": recent,
             "results": recent,
+            "dated": {
+                " ".join(key): heard.heard_ns // 1_000_000
+                for key, heard in recent.items()
+                if now_ns - heard.heard_ns > LIVE_NS
+            },
             "readings": world.all_readings,
         }
         for name, source in sources.items():
@@ -178,8 +185,9 @@ class FleetView:
         for name, kind in NAMED_KINDS.items():
             yield
             values = getattr(world, kind.field)
-            in_use = {key: value for key, value in values.items() if value != kind.empty}
-            changes.setdefault("shared", {}).update((yield from self._shared[name].update(in_use)))
+            if len(values) > SHARED_MAX:  # counters at 0 and empty sets give way
+                values = {key: value for key, value in values.items() if value != kind.empty}
+            changes.setdefault("shared", {}).update((yield from self._shared[name].update(values)))
         return {name: changed for name, changed in changes.items() if changed}
 
     def everything(self) -> Changes:
@@ -231,6 +239,12 @@ class FleetView:
             record["sensors"] = resources.sensors
         if silent := silent_sensors(resources.sensors):
             record["silent"] = silent
+        if resources.stop:
+            # Only for 0.15.0: it gives no reasons, and says "on" without having heard from the motors.
+            is_unproven = resources.stop == STOP_ON and not resources.stop_reasons
+            record["stop"] = STOP_UNHEARD if is_unproven else resources.stop
+        if resources.stop_reasons:
+            record["reasons"] = list(resources.stop_reasons.values())
         if resources.serves:
             record["serves"] = [offer.name for offer in resources.serves]
         if resources.other_models:

@@ -46,7 +46,8 @@ LOOKING_NS: Final = 10_000_000_000
 LOOKED_AT_MAX: Final = 64
 """How many single topics pages can keep alive in that way. A page shows one or two at a time."""
 LIVE_NS: Final = 2_000_000_000
-"""How long a message counts as the present value of a command, which its device repeats every second."""
+"""How long a message counts as the present value of a command, which its device repeats every second. An older result
+of a model is shown with its age."""
 ROWS_MAX: Final = 1_000
 """Maximum number of topics in one response. The page asks for 100 at first."""
 BRANCHES_MAX: Final = 32

@@ -153,7 +153,7 @@ class LivePage:
                 "device": self._node.device,
                 "site": self._world.site,
                 "other": None if other is None else other.name,
-                "reader": client.name,
+                "login": client.login,
                 "acts": may_act,
                 "secured": client.secured,
                 "records": self._records and other is None,

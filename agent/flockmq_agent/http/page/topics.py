@@ -225,6 +225,8 @@ class TopicTree:
             if message.retained:
                 if not payload or self._is_dropped(topic):
                     self._forget_retained(topic)
+                    if payload:  # a counter at 0 stays in the list
+                        self._put_transient(topic, value._replace(retained=False))
                     continue
                 if topic in transient:
                     self._forget_transient(topic)

@@ -74,6 +74,11 @@ class ClientAuthenticator:
         self._limits = limits
         self._counters = counters
 
+    @property
+    def refuses_anonymous(self) -> bool:
+        """Whether a plain client needs a user name, if there are users."""
+        return self._anonymous is Anonymous.REFUSED
+
     async def admit(self, connect: Connect, transport: asyncio.Transport) -> AdmittedClient:
         """Authenticate a client and return its identity.
 

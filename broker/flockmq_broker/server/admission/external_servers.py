@@ -58,6 +58,13 @@ class Admission(NamedTuple):
         user = await self.logins.login(name, password, address)
         return self.authenticator.restrict(AdmittedClient(user=user, client_id=_CLIENT_ID))
 
+    def needs_password(self, transport: asyncio.Transport) -> bool:
+        """Return whether only a user's password can admit the client of a connection."""
+        if self.logins is None or transport.get_extra_info("peercert"):
+            return False
+        encrypted = transport.get_extra_info("ssl_object") is not None
+        return encrypted or self.authenticator.refuses_anonymous
+
     def is_valid(self, client: AdmittedClient) -> bool:
         """Return whether an admitted client may stay: its certificate is still valid, its user and rules unchanged."""
         holder, trust = client.holder, self.trust

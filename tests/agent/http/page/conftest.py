@@ -52,11 +52,11 @@ def in_browser(chromium):
     """Run a story with a page that is not open yet."""
     runner, browser = chromium
 
-    async def whole(story):
-        async with new_page(browser) as page:
+    async def whole(story, options):
+        async with new_page(browser, **options) as page:
             await story(page)
 
-    return lambda story: runner.run(whole(story))
+    return lambda story, **options: runner.run(whole(story, options))
 
 
 @pytest.fixture

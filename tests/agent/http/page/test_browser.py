@@ -116,7 +116,7 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
     all_answer.wait_for()
 
     page.get_by_role("button", name="Roll back").click()
-    page.get_by_role("button", name="Publish the previous version").click()
+    page.get_by_role("button", name="Roll back to version").click()
     page.get_by_text("forecaster 2 on 5 of 5 devices").wait_for()
 
     page.locator("#mesh .about", has_text=f"{len(LINKS)} links").wait_for()

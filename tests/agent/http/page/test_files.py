@@ -12,9 +12,12 @@ PARSES_TEXT = (
 """What would run or parse a payload."""
 
 
-def test_files_are_small_and_load_nothing_from_elsewhere():
+def test_files_are_small():
+    assert sum(path.stat().st_size for path in AGENT.glob("**/browser/*")) <= BYTES_MAX
+
+
+def test_files_load_nothing_from_elsewhere():
     texts = {path.name: path.read_text() for path in AGENT.glob("**/browser/*")}
-    assert sum(len(text.encode()) for text in texts.values()) <= BYTES_MAX
     for name, text in texts.items():
         addresses = set(re.findall(r"(?:https?:)?//[\w.-]+\.\w+[^\s'\"]*", text))
         assert addresses <= {"http://www.w3.org/2000/svg"}, name

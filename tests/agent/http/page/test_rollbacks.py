@@ -66,10 +66,10 @@ class Here(NamedTuple):
             signed = signing.sign_version(draft, seen, Signer(desk, seen.retained), days=1)
             await signing.publish_signed(signed, access, models / f"occupancy-{version}")
 
-    async def roll_back(self, model="occupancy", version="2"):
+    async def roll_back(self, model="occupancy", version="2", to="1", path="rollback"):
         """Ask for a rollback like the page; return the status and the text."""
-        question = {"model": model, "version": version}
-        async with self.browser.post("/page/rollback", json=question) as answer:
+        question = {"model": model, "version": version, "to": to}
+        async with self.browser.post(f"/page/{path}", json=question) as answer:
             text = await (answer.json() if answer.status == 200 else answer.text())
             return answer.status, text.strip()
 
@@ -128,6 +128,46 @@ async def test_previous_version_is_published_once_for_two_clicks(tmp_path):
         assert here.current()[1] == 3
 
     await run(story, tmp_path, model=ModelConfig(name="occupancy", options={"junction": "j-1-1"}))
+
+
+@pytest.mark.slow
+async def test_only_the_version_that_was_offered_is_published(tmp_path):
+    async def story(here):
+        await here.publish("1", "2")
+        assert await here.roll_back(path="previous") == (200, "1")
+        await check_refusal(here, "previous version of occupancy is now 1 instead of 0", to="0")
+        assert here.current()[:2] == ("2", 2)
+
+    await run(story, tmp_path)
+
+
+@pytest.mark.slow
+def test_dashboard_names_the_target_and_the_outcome(in_browser, tmp_path):
+    async def with_page(page):
+        async def story(here):
+            await here.publish("1", "2")
+            await page.goto(f"http://127.0.0.1:{here.device._parts.require(HttpPart).port}")
+            await page.get_by_role("button", name="Roll back…").click()
+            await page.get_by_text("from version 2 to version 1").wait_for()
+
+            (here.desk / "own.key").chmod(0o644)
+            await page.get_by_role("button", name="Roll back to version 1").click()
+            await page.get_by_text(re.compile(r"The rollback has failed: .*own\.key")).wait_for()
+            (here.desk / "own.key").chmod(0o600)
+            await page.get_by_role("button", name="Roll back to version 1").dblclick()
+            await page.get_by_text("Version 1 runs on 1 of 1 device.").wait_for()
+            assert here.current()[:2] == ("1", 3)
+
+            await page.keyboard.press("Escape")
+            await page.get_by_role("button", name="Roll back…").click()
+            await page.get_by_text("Cannot roll back: occupancy has no usable version").wait_for()
+            assert "`" not in await page.locator("#sheet").inner_text()
+
+        await run(
+            story, tmp_path, model=ModelConfig(name="occupancy", options={"junction": "j-1-1"})
+        )
+
+    in_browser(with_page)
 
 
 def no_folder(here):
@@ -213,7 +253,7 @@ async def test_model_without_an_earlier_version_is_reported_in_one_line(tmp_path
     async def story(here):
         await check_refusal(here, "has no published version of occupancy at site")
         await here.publish("1")
-        none = "there is no earlier version with other files of occupancy; known versions: 1"
+        none = "occupancy has no usable version older than 1; .* known versions: 1"
         await check_refusal(here, none, version="1")
         await check_refusal(here, "has no published version of other at site", model="other")
         await check_refusal(here, "'../desk/#' is not the name of a model", model="../desk/#")
@@ -260,7 +300,7 @@ async def test_stopping_device_publishes_as_a_whole_or_not_at_all(tmp_path, monk
         await here.device._parts.require(HttpPart).stop()
         status, text = await asking
         late = await here.device._parts.require(HttpPart).page._rollbacks.run(
-            "somebody", "occupancy", "2"
+            "somebody", "occupancy", "2", "1"
         )
         assert late.text == "the device is stopping, and nothing was published"
         known = read_published(here.desk, SITE, "occupancy")

@@ -120,3 +120,26 @@ def test_viewport_follows_fingers_keys_and_a_robot(tmp_path):
     assert whole == reset == [100, 50, 2]
     assert (pinched, dragged, at_the_edge) == ([60, 50, 10], [55, 50, 10], [0, 50, 10])
     assert (followed, panned) == ([[7, 5, 10], [8, 5, 10]], [8, 11, 10])
+
+
+@pytest.mark.slow
+def test_all_is_not_well_while_a_robot_may_not_move_and_its_crashed_agent_is_named(tmp_path):
+    program = """
+    const fleet = new (await import("./fleet.js")).Fleet();
+    for (const name of ["r10", "r2"]) {
+      fleet.states.set(name, "up");
+      fleet.resources.set(name, { reasons: ["no pose"] });
+    }
+    const { title, text } = fleet.verdict();
+    fleet.figures.problems = [{ kind: "agent", device: "r2", what: "the agent has crashed" }];
+    const { why } = fleet.heldOf("r2");
+    fleet.resources.set("r2", { stop: "off" });
+    fleet.results.set("r2 drive", [["speed", 1]]);
+    fleet.dated.set("r2 drive", now - 8000);
+    const [{ held, result }] = fleet.devices();
+    print([title, text, why, held.text, result]);
+    """
+    assert run_script(tmp_path, BROWSER + program) == [
+        "r2 and r10: may not move", "No pose.", "the agent has crashed; no pose",
+        "the agent has crashed", "speed 1 (8 s ago)",
+    ]  # fmt: skip

@@ -30,7 +30,7 @@ def test_total_that_a_browser_would_round_is_sent_as_text():
 
 
 @pytest.mark.slow
-def test_counters_and_sets_are_shown_unless_they_are_empty(run, tmp_path):
+def test_counters_and_sets_are_shown_also_when_they_are_empty(run, tmp_path):
     async def story(here, page):
         async def shows(*texts):
             await page.locator("#shared li", has_text="".join(texts)).wait_for()
@@ -43,9 +43,9 @@ def test_counters_and_sets_are_shown_unless_they_are_empty(run, tmp_path):
         here.node.publish_nowait(*replica("tasks", ["dig", "<b>charge</b>"], 2))
         await shows("rocks", "7")
         await shows("tasks", "2 elements", "<b>charge</b> · dig")
-        assert not await page.locator("#shared li", has_text="holes").count()
+        await shows("holes", "0")
         here.node.publish_nowait(*replica("tasks", [], 2))
-        await page.locator("#shared li", has_text="tasks").wait_for(state="detached")
+        await shows("tasks", "0 elements")
 
         many = [f"job {number:02}" for number in range(ELEMENTS_SHOWN + 3)]
         here.node.publish_nowait(*replica("jobs", many, len(many)))

@@ -34,9 +34,15 @@ export function write(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-/** Write `texts` into consecutive `elements`, beginning with the one at index `first`. */
-export function writeAll(elements, texts, first = 0) {
-  for (const [at, text] of texts.entries()) write(elements[first + at], text);
+/** Return the parts of a device's message, with what it has between backticks as code. */
+export const prose = (text) => text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? h("code", { text: part }) : part));
+
+/** Like `write`, for a device's message. */
+export const writeProse = (element, text) => fill(element, ...prose(text).filter(Boolean));
+
+/** Write `texts` into consecutive `elements`, beginning with the one at index `first`. `put` may be `writeProse`. */
+export function writeAll(elements, texts, first = 0, put = write) {
+  for (const [at, text] of texts.entries()) put(elements[first + at], text);
 }
 
 /**
@@ -142,6 +148,9 @@ export function bytes(number) {
   return number < 1048576 ? `${fixed(number / 1024, 1)} KiB` : `${fixed(number / 1048576, 1)} MiB`;
 }
 
+/** Compare names, so that r2 comes before r10. */
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
 /** Join names for a sentence, and abbreviate a long list with "and N more". */
 export function names(list, most = 4) {
   const shown = list.slice(0, list.length > most ? most - 1 : most);
@@ -157,6 +166,7 @@ export function byDevices(items, key) {
     if (!groups.has(key(item))) groups.set(key(item), { ...item, devices: [] });
     groups.get(key(item)).devices.push(item.device);
   }
+  for (const { devices } of groups.values()) devices.sort(byName);
   return [...groups.values()];
 }
 

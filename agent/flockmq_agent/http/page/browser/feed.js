@@ -8,10 +8,12 @@ const DRIFT = 0.001; // by how much the rates of two clocks may differ
 const RETRY_MS = [500, 1000, 2000, 4000, 8000];
 const ANSWER_MS = 20_000; // request timeout; checking a password may take some seconds
 
+const SILENT = "The device is not responding.";
+
 const SITE = new URLSearchParams(location.search).get("site"); // a remote site, or null
 const ABOUT = SITE ? `?${new URLSearchParams({ site: SITE })}` : "";
 
-/** Send a request to the device and return its answer. On failure, throw an Error with a readable reason. */
+/** Send a request to the device and return its answer. On failure, throw an Error with a readable reason, and the `status` of a refusal. */
 export async function ask(path, question = {}, answerMs = ANSWER_MS) {
   const url = new URL(`page/${path}${ABOUT}`, location.href); // a relative URL fails if the page's URL has credentials
   let answer;
@@ -19,11 +21,14 @@ export async function ask(path, question = {}, answerMs = ANSWER_MS) {
     const signal = AbortSignal.timeout(answerMs);
     answer = await fetch(url, { method: "POST", body: JSON.stringify(question), signal });
   } catch {
-    throw new Error("The device is not responding.");
+    throw new Error(SILENT);
   }
-  if (!answer.ok) {
-    const reason = (await answer.text()).trim();
-    throw new Error(reason || `The device refused this request (${answer.status}).`);
+  const { ok, status } = answer;
+  if (!ok) {
+    const isText = answer.headers.get("Content-Type")?.startsWith("text/plain"); // a proxy sends its errors as HTML
+    if (!isText && status >= 502) throw new Error(SILENT);
+    const reason = isText && (await answer.text()).trim();
+    throw Object.assign(new Error(reason || `The request was refused (${status}).`), { status });
   }
   return answer.status === 204 ? null : answer.json();
 }
@@ -31,8 +36,8 @@ export async function ask(path, question = {}, answerMs = ANSWER_MS) {
 /**
  * Keep the live feed open, reconnecting with back-off.
  *
- * `onFrame(frame)` gets each change, `onState(state, words)` the connection state ("live", "late", "wait" or "lost"), and
- * `onEnter(reader)` the user's identity and rights.
+ * `onFrame(frame, sentAt)` gets each change, `onState(state, words)` the connection state ("live", "late", "wait", "lost" or
+ * "refused"), and `onEnter(reader)` the user's identity and rights. A refused login is not repeated.
  */
 export function follow({ onEnter, onFrame, onState }) {
   let socket = null;
@@ -56,7 +61,9 @@ export function follow({ onEnter, onFrame, onState }) {
       url.search = new URLSearchParams({ ticket: reader.ticket });
       socket = new WebSocket(url);
     } catch (error) {
-      if (socket === mine) fail(error.message);
+      if (socket !== mine) return;
+      if ([401, 403].includes(error.status)) onState("refused", error.message); // `socket` stays, so nothing opens again
+      else fail(error.message);
       return;
     }
     const live = socket;
@@ -71,9 +78,9 @@ export function follow({ onEnter, onFrame, onState }) {
       const transit = performance.now() * (1 - DRIFT) - frame.now; // plus the unknown offset between the clocks
       quickest = Math.min(quickest, transit);
       onState(transit - quickest > LATE_MS ? "late" : "live");
-      onFrame(frame);
+      onFrame(frame, Date.now() - (transit - quickest));
     };
-    live.onclose = () => live === socket && fail("The device is not responding.");
+    live.onclose = () => live === socket && fail(SILENT);
   }
 
   function fail(reason) {
@@ -99,7 +106,7 @@ export function follow({ onEnter, onFrame, onState }) {
   function check() {
     const slept = Date.now() - checked > SLEPT_MS;
     checked = Date.now();
-    if (slept || --checksLeft <= 0) fail("The device is not responding.");
+    if (slept || --checksLeft <= 0) fail(SILENT);
   }
 
   document.addEventListener("visibilitychange", () => {

@@ -1,15 +1,16 @@
 // The page's model of the fleet: the state from the live feed, and views derived from it.
 
-import { byDevices, count, moment, names, rounded } from "./dom.js";
+import { byDevices, byName, count, moment, names, rounded, span } from "./dom.js";
 import { deviceOf } from "./floor.js";
 
-const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "halls", "scanned", "places", "agreement", "captions", "commands", "models", "running", "decisions", "results", "readings", "shared"];
+const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "halls", "scanned", "places", "agreement", "captions", "commands", "models", "running", "decisions", "results", "dated", "readings", "shared"];
 const NONE_LEFT_OUT = { obstacles: 0, objects: 0, shared: 0 };
 const EVENTS_MAX = 300;
 const SECONDS_MAX = 300;
 
 const BROKEN_MS = 30_000; // how long a link between two live devices is shown as broken; they may no longer need it
 
+const STOPS = { on: "motors stopped", unheard: "stop not confirmed" };
 export const STATES = { up: "up", lost: "lost", stopped: "stopped", unheard: "not seen yet" };
 
 /** The fleet as the device sees it. `apply` updates it with the frames of the live feed. */
@@ -120,10 +121,20 @@ export class Fleet {
     return commands.map(({ topic, value, why, age }) => ({ topic, why, age, text: briefly(value) }));
   }
 
+  /** Return why the robot of a device that is up does not drive, as `{text, why, isBad, lacksPermit}`; otherwise null. */
+  heldOf(name) {
+    const { stop, reasons = [] } = this.resources.get(name) ?? {};
+    if (this.states.get(name) !== "up" || !(stop || reasons.length)) return null;
+    const failures = this.figures.problems.filter(({ kind, level, device }) => kind === "agent" && level !== "note" && (device || this.reader.device) === name);
+    const lacksPermit = stop in STOPS || reasons.length > 0;
+    const [text, ...why] = [...(lacksPermit ? [STOPS[stop] ?? "may not move"] : []), ...failures.map(({ what }) => what), ...reasons];
+    return text ? { text, why: why.join("; "), isBad: stop === "unheard" || failures.length > 0, lacksPermit } : null;
+  }
+
   /** Return whether the devices agree, as `{level, text}`; null if there are none to compare. */
   agreed() {
     if (this.isAlone || this.reader.other) return null;
-    const those = (section, state) => [...section].filter(([, each]) => each === state).map(([name]) => name).sort();
+    const those = (section, state) => [...section].filter(([, each]) => each === state).map(([name]) => name).sort(byName);
     const [agree, differ, untold] = ["agrees", "differs", "untold"].map((state) => those(this.agreement, state));
     const lost = those(this.states, "lost").length;
     const compared = this.agreement.size - untold.length;
@@ -141,7 +152,7 @@ export class Fleet {
     for (const [name, state] of this.states) {
       const resources = this.resources.get(name) ?? {};
       const since = this.since.has(name) ? this.since.get(name) + this.offset : null; // by this browser's clock
-      found.set(name, { name, state, since, ...resources, models: [], senses: Boolean(resources.sensors), links: 0, decision: null, result: "", obstacles: 0 });
+      found.set(name, { name, state, since, ...resources, held: this.heldOf(name), models: [], senses: Boolean(resources.sensors), links: 0, decision: null, result: "", obstacles: 0 });
     }
     const each = (section, use) => {
       for (const [key, record] of section) {
@@ -152,7 +163,11 @@ export class Fleet {
     };
     each(this.running, (device, name, [state, version, running, reason, errors]) =>
       device.models.push({ name, state, version, running, reason, errors }));
-    each(this.results, (device, _name, items) => (device.result = device.state === "up" ? items.map((item) => item.map(briefly).join(" ")).join(" · ") : ""));
+    each(this.results, (device, name, items) => {
+      const at = this.dated.get(`${device.name} ${name}`);
+      const age = at == null ? "" : ` (${span(Date.now() - at - this.offset)} ago)`;
+      device.result = device.state === "up" ? items.map((item) => item.map(briefly).join(" ")).join(" · ") + age : "";
+    });
     each(this.decisions, (device, _name, ms) => (device.decision = Math.max(device.decision ?? 0, ms)));
     each(this.obstacles, (device) => device.obstacles++);
     for (const { observers } of this.objects.values()) {
@@ -164,7 +179,7 @@ export class Fleet {
       for (const name of [a, b]) if (found.has(name)) found.get(name).links++;
     }
     const order = { lost: 0, unheard: 1, up: 2, stopped: 3 };
-    return [...found.values()].sort((a, b) => order[a.state] - order[b.state] || (a.name < b.name ? -1 : 1));
+    return [...found.values()].sort((a, b) => order[a.state] - order[b.state] || byName(a.name, b.name));
   }
 
   /** Return each published model with the state of its rollout. */
@@ -178,9 +193,9 @@ export class Fleet {
       const model = found.get(name);
       const runs = running === model.version;
       const step = runs ? "runs" : ["failed", "rolled-back", "refused"].includes(state) ? "failed" : "waits";
-      model.devices.push({ device, state, running, reason, step });
+      model.devices.push({ device, state, version, running, reason, step });
     }
-    return [...found.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
+    return [...found.values()].sort((a, b) => byName(a.name, b.name));
   }
 
   /** Return the headline: `{level, title, text, others}`. The device sends its problems sorted, worst first. */
@@ -191,6 +206,9 @@ export class Fleet {
     if (other && !devices.length) return { level: "note", title: `Waiting for ${other}`, text: "Its state arrives within a few seconds." };
     const [worst, ...others] = byDevices(this.figures.problems ?? [], sameProblem).map(inWords);
     if (worst) return { ...worst, others };
+    const held = devices.filter((device) => device.held).map(({ name, held: { text, why } }) => ({ device: name, what: text, why, level: "note" }));
+    const [first, ...rest] = byDevices(held, sameProblem).map(inWords);
+    if (first) return { ...first, others: rest };
     const up = devices.filter((device) => device.state === "up").length;
     const expected = devices.filter((device) => device.state !== "stopped").length;
     const waiting = this.rollouts().find(({ devices: all }) => all.some(({ step }) => step === "waits"));

@@ -33,8 +33,8 @@ export class Floor {
   /** Take over the fleet's records. `now` is the browser's clock. */
   update(fleet, now) {
     const before = new Map(this.places);
-    this.follow(this.objects, fleet.objects, (object, { position, velocity, at, label }) => {
-      object.label = label;
+    this.follow(this.objects, fleet.objects, (object, { position, velocity, at, label, claimed_by: holder }) => {
+      Object.assign(object, { label, holder });
       object.trail = (object.trail ?? []).filter(([time]) => now - time < TRAIL_MS);
       object.glide.aim(position, now, velocity, at + fleet.offset);
       extend(object.trail, [now, ...object.glide.at(now)]);

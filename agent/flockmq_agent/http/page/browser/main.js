@@ -1,5 +1,6 @@
 // Entry point of the page: connects the live feed to the panels.
 
+import { once } from "./actions.js";
 import { countOn } from "./ages.js";
 import { Backlogs } from "./backlogs.js";
 import { Chosen } from "./chosen.js";
@@ -7,6 +8,7 @@ import { Clients } from "./clients.js";
 import { h, moment, write } from "./dom.js";
 import { follow } from "./feed.js";
 import { Fleet } from "./fleet.js";
+import { Inputs } from "./inputs.js";
 import { Latency } from "./latency.js";
 import { Caption, FloorMap } from "./map.js";
 import { Mesh } from "./mesh.js";
@@ -19,6 +21,7 @@ import { SharedState } from "./shared.js";
 import { Sheet } from "./sheet.js";
 import { Topics } from "./topics.js";
 
+const FEED = { live: "Live", late: "Delayed", wait: "Paused", lost: "No connection", refused: "Logged out" };
 const REVEAL_MS = 3000; // panels are shown after this time even without content; an estimate
 
 const at = (id) => document.getElementById(id);
@@ -30,6 +33,7 @@ const sheet = new Sheet(at("sheet"), fleet, {
 });
 const clients = new Clients(at("clients"));
 const backlogs = new Backlogs(at("backlogs"));
+const inputs = new Inputs(at("inputs"));
 const rules = new Rules(at("rules"));
 const chosen = new Chosen(at("chosen"), (path) => sheet.showReading(path));
 const readings = new Readings(at("readings"), (path) => sheet.showReading(path), chosen);
@@ -46,19 +50,21 @@ const parts = [
   [verdict, [...DEVICE, "models"]],
   [new Caption(at("caption")), ["captions"]],
   ...optional.map((panel) => [panel, panel.needs ?? []]),
-  [{ update: (now) => map.isPast || map.update(now) }, ["objects", "observers", "places", "zones", "halls", "scanned", "states", "agreement", "commands", "links", "running", "seconds"]],
+  [{ update: (now) => map.isPast || map.update(now) }, ["objects", "observers", "places", "zones", "halls", "scanned", "states", "agreement", "commands", "resources", "links", "running", "seconds"]],
   [new Mesh(at("mesh"), showDevice), ["states", "links", "seconds"]],
   [new Latency(at("latency")), ["seconds"]],
   [new Obstacles(at("obstacles")), ["obstacles"]],
   [{ update: showObstacles }, ["obstacles", "objects"]],
   [new Models(at("models"), (model) => sheet.showRollback(model)), ["models", "running", "states"]],
   [new Devices(at("devices"), showDevice), DEVICE],
+  [inputs, ["running", "decisions"]],
   [new SharedState(at("shared")), ["shared"]],
   [new Events(at("events")), ["events"]],
   [sheet, [...DEVICE, "commands"]],
 ];
 
 let changed = new Set();
+let shownAt = null; // when the newest frame was sent
 
 /** Count the objects, and show the panel of those without a place once there is one. */
 function showObstacles(now) {
@@ -72,10 +78,21 @@ function draw() {
   for (const [part, needs] of parts) if (needs.some((name) => now.has(name))) part.update(fleet);
 }
 
-function onFrame(frame) {
+function onFrame(frame, sentAt) {
+  shownAt = sentAt;
   if (!changed.size) requestAnimationFrame(draw);
   for (const name of fleet.apply(frame)) changed.add(name);
-  document.body.classList.toggle("old", fleet.silent != null || at("feed").dataset.state === "late");
+  markStale();
+}
+
+/** Say at the edge of the screen, wherever the page is scrolled to, that its data is not current. */
+function markStale() {
+  const { state } = at("feed").dataset;
+  const isOld = shownAt != null && (state !== "live" || fleet.silent != null);
+  document.body.classList.toggle("old", isOld);
+  if (!isOld) return;
+  write(at("stale").firstChild, state === "live" ? `${fleet.reader.other} is lost. This is its last known state.` : `${FEED[state]}. This data is from ${moment(shownAt)}.`);
+  at("stale").lastChild.hidden = state !== "refused";
 }
 
 /** For a remote site, show its name and explain which actions are unavailable. */
@@ -97,10 +114,11 @@ function onEnter(reader) {
   readings.records = chosen.records = reader.records;
   at("place").replaceChildren(h("b", { text: fleet.reader.site }), " as seen by ", h("b", { text: reader.device }));
   const kill = reader.drills.includes("kill") && h("button", { text: "Kill a device…", onclick: () => sheet.showKill() });
-  const cut = reader.drills.includes("cut the network") && h("button", { text: "Cut the network", title: "For ten seconds", onclick: () => sheet.drill("cut the network") });
+  const cut = reader.drills.includes("cut the network") && h("button", { text: "Cut the network", title: "For ten seconds", onclick: once(() => sheet.drill("cut the network")) });
   const publish = reader.acts && h("button", { text: "Publish…", onclick: () => sheet.showPublish() });
   at("actions").replaceChildren(...[kill, cut, publish].filter(Boolean));
-  if (!reader.acts) at("actions").append(h("span", { class: "soft", text: "read only", title: reader.reader }));
+  const who = [reader.login && `logged in as ${reader.login}`, !reader.acts && "read only"].filter(Boolean).join(", ");
+  if (who) at("actions").append(h("span", { class: "soft", text: who }));
 }
 
 /** Reveal all panels together once they have their first content, to avoid layout shifts. */
@@ -113,19 +131,21 @@ function onState(state, words) {
   const feed = at("feed");
   if (feed.dataset.state === state) return;
   feed.dataset.state = state;
-  write(feed.lastElementChild, { live: "Live", late: "Delayed", wait: "Paused", lost: "No connection" }[state]);
-  document.body.classList.toggle("old", state !== "live");
-  const isPaused = state === "wait" || state === "lost";
+  write(feed.lastElementChild, FEED[state]);
+  markStale();
+  const isPaused = state !== "live" && state !== "late";
   topics.pause(isPaused);
   const isElsewhere = Boolean(fleet.reader.other);
   const asked = [readings, chosen, ...optional].map((part) => part.pause?.(isPaused));
-  asked.push(...[clients, backlogs, rules].map((part) => part.pause(isPaused || isElsewhere)));
+  asked.push(...[clients, backlogs, inputs, rules].map((part) => part.pause(isPaused || isElsewhere)));
   if (!isPaused) reveal(asked);
-  if (isPaused) document.title = `${state === "lost" ? "⚠ No connection · " : ""}${fleet.reader.site || "flockmq"}`; // otherwise the title would keep the last verdict
-  if (state === "lost") {
-    verdict.say("bad", `No connection to ${fleet.reader.device || "the device"}`, `${words} The data shown is from ${moment(Date.now())}; trying again.`);
-  }
+  if (isPaused) document.title = `${state === "wait" ? "" : `⚠ ${FEED[state]} · `}${fleet.reader.site || "flockmq"}`; // otherwise the title would keep the last verdict
+  if (isPaused) changed.clear(); // a pending redraw would bring the last verdict back
+  if (state === "lost") verdict.say("bad", `No connection to ${fleet.reader.device || "the device"}`, `${words} Trying again.`);
+  if (state === "refused") verdict.say("bad", "Log in again", `The device refuses this browser: ${words}.`);
 }
+
+at("stale").lastChild.addEventListener("click", () => location.reload());
 
 follow({ onEnter, onFrame, onState });
 setInterval(() => {

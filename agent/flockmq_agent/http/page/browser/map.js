@@ -1,15 +1,15 @@
 // The map's panel: the drawing above its floor plan, and beside it the same in words.
 
 import { Surface, moves } from "./canvas.js";
-import { count, fill, h, names, rounded, show, sign, tally, whole, write, writeAll } from "./dom.js";
+import { byName, count, fill, h, names, rounded, show, sign, tally, whole, write, writeAll, writeProse } from "./dom.js";
 import { STATES } from "./fleet.js";
 import { Floor, deviceOf, zoneWords } from "./floor.js";
+import { resultOf } from "./panels.js";
 import { Scene } from "./scene.js";
 import { Viewport } from "./viewport.js";
 
 const REACH = 24; // pixels from a mark within which a click or a finger means it
 const KINDS_LISTED = 50;
-const byName = new Intl.Collator(undefined, { numeric: true }).compare;
 const SETTLED_MS = 250; // with reduced motion, the map is drawn for a time at which all gliding has ended
 
 export class FloorMap {
@@ -117,10 +117,12 @@ export class FloorMap {
     return floor.moves(now);
   }
 
-  /** Return what to say beside a device, as `{text, why, isBad}`; null if there is nothing to say. */
+  /** Return what to say beside a device, as `{text, why, isBad, isHeld}`; null if there is nothing to say. */
   noteOn(device) {
     const state = this.fleet.states.get(device) ?? "unheard";
     if (state !== "up") return { text: STATES[state], isBad: state === "lost" };
+    const held = !this.isPast && this.fleet.heldOf(device);
+    if (held) return { ...held, isHeld: true };
     if (this.floor.places.get(device)?.isOld) return { text: "position unknown", isBad: true };
     const commands = this.fleet.commandsOf(device);
     if (!commands.length) return null;
@@ -149,7 +151,12 @@ export class FloorMap {
       const observes = [...floor.observers.keys()].some((each) => deviceOf(each) === name);
       return { title: name, model: inferring.get(name), ...(this.noteOn(name) ?? { text: observes || sees ? `${floor.isScanned ? "sees" : "reports"} ${count(sees, "object")}` : floor.places.has(name) ? "reports nothing" : "not on this map" }) };
     }, this.onDevice);
-    this.list("zones", [...floor.zones.keys()].sort(), (name) => ({ title: name, text: zoneWords(floor.zones.get(name)) }));
+    this.list("zones", [...floor.zones.keys()].sort(byName), (name) => ({ title: name, text: zoneWords(floor.zones.get(name)) }));
+    const claimed = new Map(objects.filter(({ holder }) => holder).map((object) => [object.holder, object]));
+    this.list("claims", [...claimed.keys()].sort(byName), (holder) => {
+      const { kind, label, name } = claimed.get(holder);
+      return { title: holder, text: `${kind} ${label ?? name}` };
+    });
     this.countKinds();
     this.fitLegend();
     fill(this.part("picked"), ...this.details());
@@ -159,7 +166,7 @@ export class FloorMap {
   countKinds() {
     const all = () => [...this.floor.seen, ...this.floor.remembered];
     const of = (wanted) => all().filter(({ kind }) => kind === wanted);
-    this.list("objects", [...new Set(all().map(({ kind }) => kind))].slice(0, KINDS_LISTED), (kind) => {
+    this.list("objects", [...new Set(all().map(({ kind }) => kind))].slice(0, KINDS_LISTED).sort(byName), (kind) => {
       const objects = of(kind);
       const who = [...new Set(objects.flatMap(({ observers }) => observers.map(deviceOf)))].sort(byName);
       const unseen = objects.filter(({ observers }) => !observers.length).length;
@@ -184,6 +191,7 @@ export class FloorMap {
       fixed: places.some(({ fixed }) => fixed),
       robot: places.some(({ fixed }) => !fixed),
       solid: hall.shelves.length,
+      claim: [...seen, ...remembered].some(({ holder }) => holder),
       link: links.some(([, , state]) => state === "up"),
       broken: links.some(([, , state]) => state === "down"),
       watched: observers.some(({ outline }) => outline.length),
@@ -193,15 +201,16 @@ export class FloorMap {
     write(this.part("thing span"), things.length === 1 ? things[0] : "other object");
   }
 
-  /** Fill one of the lists. `row(name)` returns `{title, text, why, model, isBad, isCurrent}`; with `onChoose`, the titles are buttons. */
+  /** Fill one of the lists. `row(name)` returns `{title, text, why, model, isBad, isHeld, isCurrent}`; with `onChoose`, the titles are buttons. */
   list(part, all, row, onChoose) {
     const element = this.part(part);
     element.hidden = !all.length;
     const make = (name) => h("li", {}, onChoose ? h("button", { class: "plain", onclick: () => onChoose(name) }) : h("b"), h("span"), h("small"), h("small"));
     show(element.querySelector("ul"), all, (name) => name, make, (item, name) => {
-      const { title, text, why = "", model = "", isBad, isCurrent } = row(name);
-      writeAll(item.children, [title, text, why, model]);
-      item.className = isBad ? "bad" : isCurrent ? "current" : "";
+      const { title, text, why = "", model = "", isBad, isHeld, isCurrent } = row(name);
+      writeAll(item.children, [title, text]);
+      writeAll(item.children, [why, model], 2, writeProse);
+      item.className = isBad ? "bad" : isHeld ? "held" : isCurrent ? "current" : "";
     });
   }
 
@@ -210,12 +219,12 @@ export class FloorMap {
     if (this.chosen == null) return [];
     const object = this.floor.objects.get(this.chosen);
     if (!object) return [h("span", { text: "That object is no longer on the map." })];
-    const { kind, name, label, position, velocity, error, observers } = object;
+    const { kind, name, label, position, velocity, error, observers, holder } = object;
     const isTracked = !label || observers.some((each) => this.floor.observers.has(each)); // a report has no error or speed
     const who = observers.length ? `${isTracked ? "seen" : "reported"} by ${names(observers, 12)}` : "remembered: nobody sees it now";
     const [x, y, speed] = [...position, Math.hypot(...velocity)].map((number) => rounded(number, 10));
     const estimate = isTracked ? `, ± ${rounded(error, 1)} m; ${speed} m/s` : "";
-    return [h("b", { text: `${kind} ${label ?? name}` }), h("span", { text: who }), h("small", { text: `x ${x} m, y ${y} m${estimate}` })];
+    return [h("b", { text: `${kind} ${label ?? name}` }), h("span", { text: holder ? `${who}; claimed by ${holder}` : who }), h("small", { text: `x ${x} m, y ${y} m${estimate}` })];
   }
 }
 
@@ -227,9 +236,9 @@ function idsOf(objects) {
 }
 
 /** Return the versions that a device runs, and its newest result. */
-function modelWords({ models, result }) {
-  const versions = models.map(({ name, running }) => `${name} ${running ? `version ${running}` : "is not running"}`);
-  return [names(versions, 2), result].filter(Boolean).join("\n");
+function modelWords(device) {
+  const versions = device.models.map(({ name, running }) => `${name} ${running ? `version ${running}` : "is not running"}`);
+  return [names(versions, 2), resultOf(device)].filter(Boolean).join("\n");
 }
 
 /** The caption that a demo publishes. */

@@ -1,7 +1,7 @@
 // Draws the obstacles that are on no floor: by their own coordinates, or around each device by direction and distance.
 
 import { Surface, nice } from "./canvas.js";
-import { count, tally, whole } from "./dom.js";
+import { byName, count, tally, whole } from "./dom.js";
 
 const DEGREES = {
   north: 0, n: 0, ahead: 0, front: 0, centre: 0, center: 0, middle: 0, ne: 45, east: 90, e: 90, right: 90, se: 135,
@@ -46,7 +46,7 @@ export class Obstacles {
       else if (!around.has(name)) around.set(name, []);
     }
     this.kinds = [...new Set(kinds)].sort();
-    this.around = [...around].sort(([a], [b]) => (a < b ? -1 : 1));
+    this.around = [...around].sort(([a], [b]) => byName(a, b));
     this.placed = [...frames].sort(([, a], [, b]) => b.length - a.length);
     const distances = this.around.flatMap(([, all]) => all.map(({ metres }) => metres));
     this.metres = nice(Math.max(5, ...distances), [1, 1.5, 2, 3, 5, 7.5, 10]); // from each device to its outer circle

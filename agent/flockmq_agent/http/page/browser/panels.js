@@ -1,6 +1,6 @@
 // The text panels: devices, models and events.
 
-import { byDevices, count, duration, h, moment, names, show, sign, whole, write, writeAll } from "./dom.js";
+import { byDevices, count, duration, fill, h, moment, names, prose, show, sign, whole, write, writeAll, writeProse } from "./dom.js";
 import { STATES } from "./fleet.js";
 
 const ROWS_MAX = 250;
@@ -38,6 +38,12 @@ export function role({ senses, models, serves }) {
 /** Return a device's state, with the time since which it has been lost or stopped. */
 export const stateOf = ({ state, since }) => `${STATES[state]}${since != null ? ` since ${moment(since)}` : ""}`;
 
+/** Return why a device's robot does not drive, if so. */
+export const heldWords = ({ held }) => held && [held.text, held.why].filter(Boolean).join(": ");
+
+/** Return a device's newest result. That of a robot without a permit is no speed at which it drives. */
+export const resultOf = ({ held, result }) => (held?.lacksPermit && result ? `not in use: ${result}` : result);
+
 export class Devices {
   constructor(section, onChoose) {
     this.about = section.querySelector(".about");
@@ -59,17 +65,18 @@ export class Devices {
       const lines = (textOf) => modelsOf(device).map((model) => textOf(model) || "–").join("\n");
       const isUp = device.state === "up";
       const values = [
-        isUp ? device.silent?.map((name) => `${name} is silent`).join(", ") ?? role(device) : stateOf(device),
+        isUp ? heldWords(device) ?? device.silent?.map((name) => `${name} is silent`).join(", ") ?? role(device) : stateOf(device),
         lines(({ title }) => title),
         lines(({ runsOn }) => runsOn),
         isUp ? lines(({ ms }) => ms != null && duration(ms)) : "",
         isUp && device.cpu != null ? `${device.cpu} %` : "",
         isUp && device.mb ? `${whole(device.mb)} MB` : "",
         isUp ? String(device.links) : "",
-        device.result,
+        resultOf(device),
       ];
-      writeAll(row.cells, values, 1);
-      row.classList.toggle("silent", isUp && Boolean(device.silent));
+      writeProse(row.cells[1], values[0]);
+      writeAll(row.cells, values.slice(1), 2);
+      row.className = isUp && (device.silent || device.held?.isBad) ? "silent" : device.held ? "held" : "";
     });
   }
 
@@ -101,13 +108,13 @@ export class Models {
         part.hidden = !of(step).length;
       });
       bar.setAttribute("aria-label", Object.entries(STEPS).map(([step, [, words]]) => `${of(step).length} ${words}`).join(", "));
-      const others = devices.filter(({ step }) => step !== "runs").sort((a, b) => (a.device < b.device ? -1 : 1));
+      const others = devices.filter(({ step }) => step !== "runs");
       const alike = byDevices(others, ({ state, running, reason }) => `${state} ${running} ${reason}`);
       show(rest, alike.slice(0, 5), ({ device }) => device, () => h("li"), (item, { devices: those, state, running, reason, step }) => {
         const still = running ? `still runs ${running}` : "";
         const what = step === "failed" ? [version, state, still].filter(Boolean).join(", ") : [still, `waiting for ${version}`].filter(Boolean).join(", ");
         const words = `${names(those)}: ${what}${reason ? `. ${reason}` : ""}`;
-        if (item.textContent !== words) item.replaceChildren(sign(STEPS[step][0]), words);
+        fill(item, sign(STEPS[step][0]), h("span", {}, ...prose(words)));
       });
     });
   }
@@ -120,6 +127,8 @@ export class Models {
     return element;
   }
 }
+
+const unbroken = (word) => (/-/.test(word) && word.length < 40 ? h("span", { class: "id", text: word }) : word);
 
 export class Events {
   constructor(section) {
@@ -136,7 +145,7 @@ export class Events {
       return h("li", { class: level },
         h("time", { datetime: time.toISOString(), title: time.toLocaleString(), text: moment(at + offset) }),
         sign({ good: "good", bad: "bad", note: "note" }[level]),
-        h("span", {}, ...text.split(/( )/).map((word) => (/-/.test(word) && word.length < 40 ? h("span", { class: "id", text: word }) : word))));
+        h("span", {}, ...prose(text).flatMap((part) => (typeof part === "string" ? part.split(/( )/).map(unbroken) : part))));
     });
   }
 }
@@ -160,8 +169,8 @@ export class Verdict {
     this.fold.hidden = !others.length;
     write(this.fold.firstChild, count(others.length, "more problem"));
     show(this.others, others.keys(), (at) => at, () => h("li", {}, h("b"), " ", h("span")), (item, at) => {
-      write(item.firstChild, others[at].title);
-      write(item.lastChild, others[at].text);
+      writeProse(item.firstChild, others[at].title);
+      writeProse(item.lastChild, others[at].text);
     });
     const devices = [...fleet.states.values()];
     const up = devices.filter((state) => state === "up").length;
@@ -187,8 +196,8 @@ export class Verdict {
   say(level, title, text) {
     this.section.dataset.level = level;
     this.use.setAttribute("href", `#${{ good: "good", bad: "bad" }[level] ?? "note"}`);
-    write(this.title, title);
-    write(this.text, text);
+    writeProse(this.title, title);
+    writeProse(this.text, text);
   }
 }
 

@@ -1,7 +1,7 @@
 // Base class of panels that poll the device for their content while the page is visible.
 
 import { renewed } from "./ages.js";
-import { write } from "./dom.js";
+import { writeProse } from "./dom.js";
 import { ask } from "./feed.js";
 
 export class Polled {
@@ -36,7 +36,7 @@ export class Polled {
       renewed(this.section, askedAt, this.everyMs);
       await this.draw(answer, askedAt);
     } catch (error) {
-      write(this.about, error.message);
+      writeProse(this.about, error.message);
     }
     clearTimeout(this.timer);
     this.timer = setTimeout(() => this.refresh(), this.everyMs);

@@ -1,7 +1,7 @@
 // Table of the readings of all devices, one row per value. Searches run on the device, so any fleet size works.
 
 import { renewed, writeAge } from "./ages.js";
-import { count, h, show, value, whole, write } from "./dom.js";
+import { byName, count, h, show, value, whole, write } from "./dom.js";
 import { ask } from "./feed.js";
 import { CHARTS, small } from "./history.js";
 
@@ -117,10 +117,8 @@ export class Readings {
     const isFiltered = find || device || only;
     write(this.about, total ? `${count(total, "value")}${isFiltered ? " found" : ` from ${count(devices.length, "device")}`}` : isFiltered ? "no value matches" : "no readings yet");
     show(this.body, rows, ([path]) => path, ([path]) => this.make(path), (row, [path, now, age]) => {
-      const text = glanceOf(path, now, units[path]);
       row.querySelector(".star").setAttribute("aria-pressed", this.chosen.has(path));
-      write(row.cells[2], text);
-      row.cells[2].title = text.length > 20 ? text : "";
+      write(row.cells[2], glanceOf(path, now, units[path]));
       writeAge(row.cells[4], this.known.get(path)[1], now === null ? "not yet" : "");
       row.cells[4].title = now === null ? "Not since this device started" : "";
       row.classList.toggle("quiet", now === null || age > QUIET_MS);
@@ -144,7 +142,7 @@ export class Readings {
   /** Fill the device filter, and keep its selection. */
   offer(devices) {
     const chosen = this.device.value;
-    const all = [...new Set([...devices, ...(chosen ? [chosen] : [])])].sort();
+    const all = [...new Set([...devices, ...(chosen ? [chosen] : [])])].sort(byName);
     show(this.device, ["", ...all], (name) => name || "\0all", (name) => h("option", { value: name, text: name || "All devices" }));
   }
 

@@ -1,6 +1,6 @@
 // The rules of the device that serves this page, from its report. Hidden if it has none.
 
-import { count, h, show, sign, write, writeAll } from "./dom.js";
+import { count, h, show, sign, write, writeAll, writeProse } from "./dom.js";
 import { Polled } from "./polled.js";
 
 const EVERY_MS = 2000;
@@ -27,7 +27,7 @@ export class Rules extends Polled {
         row.cells[0].replaceChildren(sign(level, { bad: "on", note: "has a problem", up: "off" }[level]), name);
       }
       const state = on ? `on for ${on} of ${count(values, "value")}` : `off; watches ${count(values, "value")}`;
-      writeAll(row.cells, [when, state, problem || (acts ? "this device acts" : "another device acts, or this one has just started")], 1);
+      writeAll(row.cells, [when, state, problem || (acts ? "this device acts" : "another device acts, or this one has just started")], 1, writeProse);
     });
   }
 }

@@ -1,19 +1,17 @@
 // Saves a camera's geometry and a floor's zones as settings.
 
+import { once, report } from "./actions.js";
 import { h } from "./dom.js";
 import { ask } from "./feed.js";
 
 const SAVE_MS = 30_000; // the device waits for its own report, and then for the acknowledgement
 
 /** Save a change, and show the outcome in `result`. */
-export async function save(change, result) {
-  [result.className, result.textContent] = ["", "Saving…"];
-  try {
+export function save(change, result) {
+  return report(result, "Saving…", async () => {
     const { name, counter } = await ask("save", change, SAVE_MS);
-    result.textContent = `Saved as version ${counter} of ${name}.`;
-  } catch (error) {
-    [result.className, result.textContent] = ["bad", error.message];
-  }
+    return `Saved as version ${counter} of ${name}.`;
+  });
 }
 
 /** Return the form that saves a zone on the floor for `device`. */
@@ -22,15 +20,14 @@ export function zoneForm(device) {
   const corners = h("input", { required: true, autocomplete: "off", placeholder: "[[0, 0], [2, 0], [2, 1.5]]" });
   const result = h("output", { role: "status" });
   const send = (value) => name.reportValidity() && save({ device, values: { [name.value]: value } }, result);
-  const onsubmit = (event) => {
-    event.preventDefault();
+  const onsubmit = once(() => {
     try {
-      send(JSON.parse(corners.value));
+      return send(JSON.parse(corners.value));
     } catch {
-      send(corners.value); // the device says how corners are written
+      return send(corners.value); // the device says how corners are written
     }
-  };
-  const button = (text, value) => h("button", { type: "button", text, onclick: () => send(value) });
+  });
+  const button = (text, value) => h("button", { type: "button", text, onclick: once(() => send(value)) });
   return h("form", { onsubmit }, h("label", {}, "Zone", name), h("label", {}, "Corners in metres", corners),
     h("div", { class: "buttons" }, h("button", { class: "main", text: "Save" }), button("Remove", []), button("Use device.toml", null)), result);
 }

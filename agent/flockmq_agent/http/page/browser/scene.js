@@ -40,7 +40,7 @@ export class Scene {
     return x > -across && y > -along && x < this.surface.width + across && y < this.surface.height + along;
   }
 
-  /** Draw everything. `describe(device)` returns the `{text, why, isBad}` to write below a device's name, if any. */
+  /** Draw everything. `describe(device)` returns the `{text, why, isBad, isHeld}` to write below a device's name, if any. */
   draw(describe) {
     const { floor } = this;
     const [seen, remembered] = [floor.seen, floor.remembered].map((all) => all.filter(({ position }) => this.shows(this.pixel(position))));
@@ -50,6 +50,7 @@ export class Scene {
     if (floor.isScanned) this.drawGround();
     this.drawHall();
     this.drawLinks();
+    for (const object of [...floor.seen, ...floor.remembered]) if (floor.places.has(object.holder)) this.drawClaim(object);
     if (remembered.length > CROWD) this.drawStock(remembered, small);
     else for (const object of remembered) this.drawObject(object, this.unit);
     for (const zone of floor.zones.values()) this.drawZone(zone);
@@ -124,6 +125,15 @@ export class Scene {
       this.stroke(state === "up" ? colours.good : colours.bad, 1.5, 0.55);
     }
     context.setLineDash([]);
+  }
+
+  /** Join an object with the robot that has claimed it, and ring it. */
+  drawClaim({ glide, holder }) {
+    const [x, y] = this.pixel(glide.at(this.now));
+    this.disc(x, y, this.unit + 6);
+    this.context.moveTo(x, y);
+    this.context.lineTo(...this.pixel(this.floor.places.get(holder).glide.at(this.now)));
+    this.stroke(this.colours.accent, 2);
   }
 
   /** Call `paint` with an observer's outline as the path, and with its blind spots protected. */
@@ -232,11 +242,12 @@ export class Scene {
     context.beginPath();
     for (let at = 0; at < shape.length; at += 2) context.lineTo(shape[at] * unit, shape[at + 1] * unit);
     context.closePath();
-    this.mark(note?.isBad ? colours.bad : fixed ? colours.text : colours.good, isOld);
+    const alarm = note?.isBad ? colours.bad : note?.isHeld ? colours.note : null;
+    this.mark(alarm ?? (fixed ? colours.text : colours.good), isOld);
     context.restore();
     const lines = [[name, colours.text, 600]];
-    if (note) lines.push([note.text, note.isBad ? colours.bad : colours.good, 600]);
-    if (note?.why && this.surface.width >= NARROW) lines.push([shortened(note.why, WHY_MAX), colours.bad, 400]);
+    if (note) lines.push([note.text, alarm ?? colours.good, 600]);
+    if (note?.why && this.surface.width >= NARROW) lines.push([shortened(note.why.replaceAll("`", ""), WHY_MAX), alarm, 400]);
     this.labels.push({ key: name, x, y, reach: [1.9 * unit, 1.5 * unit], lines, isUrgent: note?.isBad || name === this.followed });
     this.targets.push({ x, y, device: deviceOf(name) });
   }

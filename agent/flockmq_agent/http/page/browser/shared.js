@@ -1,6 +1,6 @@
 // The fleet's counters, sets and tables. Hidden until there is one.
 
-import { count, h, show, whole, write, writeAll } from "./dom.js";
+import { byName, count, h, show, whole, write, writeAll } from "./dom.js";
 import { textOf } from "./readings.js";
 
 const ENTRIES = { set: "element", table: "record" }; // every other kind is shown as one value
@@ -13,7 +13,7 @@ export class SharedState {
   }
 
   update({ shared, more }) {
-    const items = [...shared].sort().map(([key, record]) => {
+    const items = [...shared].sort(([a], [b]) => byName(a, b)).map(([key, record]) => {
       const [kind, name] = key.split(/\/(.*)/s);
       if (kind in ENTRIES) return [key, name, count(record[0], ENTRIES[kind]), listed(...record)];
       return [key, name, textOf(record), key === "count/obstacles" ? "appearances so far" : ""];

@@ -1,10 +1,12 @@
 // The sheet with details and actions that opens beside the page.
 
-import { ago, duration, fill, h, rounded, span, whole } from "./dom.js";
+import { once, report } from "./actions.js";
+import { ago, byName, duration, fill, h, prose, rounded, span, whole } from "./dom.js";
 import { ask } from "./feed.js";
 import { History } from "./history.js";
-import { modelsOf, role, stateOf } from "./panels.js";
+import { heldWords, modelsOf, role, stateOf } from "./panels.js";
 import { nameOf, textOf } from "./readings.js";
+import { rollback, rollbackCommand } from "./rollback.js";
 import { zoneForm } from "./saving.js";
 
 const AGREEMENT = {
@@ -12,7 +14,6 @@ const AGREEMENT = {
   comparing: "being compared",
   differs: "for over ten seconds, its devices, models, alerts, zones, remembered objects or observers have differed from those on the device that serves this dashboard",
 };
-const ROLLBACK_MS = 600_000; // the device first uploads missing files, which takes long over a weak radio link
 
 export class Sheet {
   /** `page` searches for topics and readings in the other panels. */
@@ -55,6 +56,7 @@ export class Sheet {
     ]);
     const facts = [
       ["State", `${stateOf(device)}${isSelf ? "; it serves this dashboard" : ""}${device.state === "up" ? "" : "; what follows is its last known state"}`],
+      ["Robot", heldWords(device)],
       ["Role", role(device)],
       ...this.fleet.commandsOf(device.name).flatMap(({ topic, text, why, age }) => [
         ["Command", `${topic}: ${text}${why && `, the fallback, because ${why}`}`],
@@ -73,7 +75,7 @@ export class Sheet {
       ["World", AGREEMENT[this.fleet.agreement.get(device.name)]],
       ["Clock", off],
     ];
-    const rows = facts.filter(([, value]) => value).map(([name, value]) => h("div", {}, h("dt", { text: name }), h("dd", { text: value })));
+    const rows = facts.filter(([, value]) => value).map(([name, value]) => h("div", {}, h("dt", { text: name }), h("dd", {}, ...prose(value))));
     return h("dl", {}, ...rows);
   }
 
@@ -81,8 +83,8 @@ export class Sheet {
     const words = { up: "", down: "down", unknown: "unknown", stopped: "stopped" };
     const own = device.name === this.fleet.reader.device ? this.fleet.figures.links : {};
     const links = this.fleet.pairs().filter((link) => link.includes(device.name));
-    const rows = links.map(([a, b, state, rtt]) => {
-      const other = a === device.name ? b : a;
+    const ends = links.map(([a, b, ...rest]) => [a === device.name ? b : a, ...rest]);
+    const rows = ends.sort(([a], [b]) => byName(a, b)).map(([other, state, rtt]) => {
       const [now, waiting, dropped] = own[other] ?? [];
       const queue = [waiting && `${whole(waiting)} waiting`, dropped && `${whole(dropped)} dropped`].filter(Boolean);
       return h("tr", {}, h("th", { text: other }), h("td", { text: words[state] || [duration(now ?? rtt), ...queue].join(", ") }));
@@ -109,15 +111,10 @@ export class Sheet {
   /** Offer to release a held robot. */
   offerRelease(name) {
     const result = h("output", { role: "status" });
-    const run = async () => {
-      [result.className, result.textContent] = ["", `Asking ${name}…`];
-      try {
-        const answer = await ask("release", { device: name });
-        [result.className, result.textContent] = ["good", `${name} is released.${answer ? ` ${answer.kept}.` : ""}`];
-      } catch (error) {
-        [result.className, result.textContent] = ["bad", error.message];
-      }
-    };
+    const run = once(() => report(result, `Asking ${name}…`, async () => {
+      const answer = await ask("release", { device: name });
+      return `${name} is released.${answer ? ` ${answer.kept}.` : ""}`;
+    }));
     this.open(() => [
       h("h2", { text: `Release ${name}` }),
       h("p", { text: `Check the area around it first. ${name} will forget the lost objects and failed cameras nearby, and may start moving immediately. It still stops for whatever is detected.` }),
@@ -128,7 +125,7 @@ export class Sheet {
 
   /** Offer to kill one of a demo's devices. */
   showKill() {
-    const running = [...this.fleet.states].filter(([, state]) => state === "up").map(([name]) => name).sort();
+    const running = [...this.fleet.states].filter(([, state]) => state === "up").map(([name]) => name).sort(byName);
     this.open(() => [
       h("h2", { text: "Kill a device" }),
       h("p", { text: "Its process is killed without warning, as in a power cut. The demo restarts it a few seconds later." }),
@@ -138,7 +135,7 @@ export class Sheet {
 
   killButton(name, called) {
     const text = name === this.fleet.reader.device ? `Kill ${called}, which serves this dashboard` : `Kill ${called}`;
-    return h("button", { class: "danger", text, onclick: () => this.drill("kill", name) });
+    return h("button", { class: "danger", text, onclick: once(() => this.drill("kill", name)) });
   }
 
   /** Show a value of a reading, and how it changed. */
@@ -161,50 +158,9 @@ export class Sheet {
   }
 
   showRollback(model) {
-    const { drills, secured, signs } = this.fleet.reader;
-    if (signs && !drills.includes("roll back")) {
-      this.offerRollback(model);
-      return;
-    }
-    this.open(() => {
-      const title = h("h2", { text: `Roll back ${model}` });
-      if (drills.includes("roll back")) {
-        const run = h("button", { class: "danger", text: "Publish the previous version", onclick: () => this.drill("roll back", model) });
-        return [title, h("p", { text: "The demo's operator signs the previous version again, and all devices go back to it." }), h("div", { class: "buttons" }, run)];
-      }
-      const command = secured ? `flockmq model rollback ${model} --identity FOLDER` : `flockmq model publish PACKAGE`;
-      const why = secured
-        ? "Devices accept only versions that an operator has signed, and this dashboard has no operator key for you. Run this on a machine that has your identity folder and can reach a device:"
-        : "No device keeps old packages to publish. Run this where the previous version's folder is:";
-      return [title, h("p", { text: why }), h("pre", { text: command, tabindex: "0" })];
-    });
-  }
-
-  /** Offer to roll a model back with the operator's key on this device. */
-  offerRollback(model) {
-    const { version } = this.fleet.rollouts().find(({ name }) => name === model) ?? { version: "" };
-    const result = h("output", { role: "status" });
-    let isRunning = false;
-    const run = async () => {
-      if (isRunning) return;
-      isRunning = true;
-      result.className = "";
-      result.textContent = "Publishing…";
-      try {
-        result.textContent = await ask("rollback", { model, version }, ROLLBACK_MS);
-        result.className = "good";
-      } catch (error) {
-        result.textContent = error.message;
-        result.className = "bad";
-      }
-      isRunning = false;
-    };
-    this.open(() => [
-      h("h2", { text: `Roll back ${model} ${version}` }),
-      h("p", { text: "The operator whose key is on this device signs the previous version again, and all devices go back to it." }),
-      h("div", { class: "buttons" }, h("button", { class: "danger", text: "Publish the previous version", onclick: run })),
-      result,
-    ]);
+    const { reader } = this.fleet;
+    if (reader.signs) this.open(rollback(this.fleet, model), { isLive: true });
+    else this.open(() => rollbackCommand(reader, model));
   }
 
   showPublish({ topic = "", payload = "", retained: isRetained = false } = {}) {
@@ -216,19 +172,11 @@ export class Sheet {
     };
     fields.payload.value = payload;
     const result = h("output", { role: "status" });
-    const send = async (event) => {
-      event.preventDefault();
-      result.textContent = "";
+    const send = once(() => report(result, "Publishing…", async () => {
       const { topic: to, payload: text, qos, retained } = fields;
-      try {
-        await ask("publish", { topic: to.value, payload: text.value, qos: Number(qos.value), retained: retained.checked });
-        result.textContent = "Published, and stored by the device.";
-        result.className = "good";
-      } catch (error) {
-        result.textContent = error.message;
-        result.className = "bad";
-      }
-    };
+      await ask("publish", { topic: to.value, payload: text.value, qos: Number(qos.value), retained: retained.checked });
+      return "Published, and stored by the device.";
+    }));
     this.open(() => [
       h("h2", { text: "Publish" }),
       h("form", { onsubmit: send },
@@ -245,7 +193,7 @@ export class Sheet {
       await ask("drill", { drill, subject });
       this.dialog.close();
     } catch (error) {
-      this.open(() => [h("h2", { text: "This did not work" }), h("p", { text: error.message })]);
+      this.open(() => [h("h2", { text: "This did not work" }), h("p", {}, ...prose(error.message))]);
     }
   }
 }

@@ -6,6 +6,7 @@ import { ask } from "./feed.js";
 
 const ROWS = 100;
 const ROWS_MAX = 1000;
+const DEPTH_MAX = 20; // deeper JSON is not indented further, which would fill the panel with spaces
 const EVERY_MS = 1000;
 const PAUSE = 5; // polling pause, as a multiple of the device's last response time
 const PAUSE_MS_MAX = 5000; // one slow answer must not halt the panel
@@ -162,6 +163,8 @@ export class Topics {
     const [topic, askedAt] = [this.topic, Date.now()];
     const value = await ask("value", { topic, whole: this.isWhole });
     if (topic !== this.topic) return;
+    const selection = getSelection(); // a value that is being read or copied stays, and its age counts on
+    if (!selection.isCollapsed && this.shown?.text.contains(selection.anchorNode)) return;
     const content = value?.text ?? value?.hex;
     if (!this.shown || this.shown.topic !== topic) this.frame(topic);
     const { about, text, rest } = this.shown;
@@ -208,14 +211,24 @@ export class Topics {
 /** Describe the sender of a value: the device, and those of its clients that use the topic. */
 const sender = ({ origin, clients }) => [origin && `from ${origin}`, clients.length && `by ${names(clients)}`].filter(Boolean).join(", ");
 
-/** Indent JSON, and leave all other text as it is. */
-function readable(text) {
+/** Indent JSON, and leave all other text as it is. Only white space changes, so 1.0 stays 1.0. */
+export function readable(text) {
   if (!/^\s*[[{]/.test(text) || text.length > 100_000) return text;
   try {
-    return /\d{16}/.test(text) ? text : JSON.stringify(JSON.parse(text), null, 2); // long numbers would be rounded
+    JSON.parse(text);
   } catch {
     return text;
   }
+  let depth = 0;
+  const line = (change) => {
+    depth += change;
+    return `\n${"  ".repeat(Math.min(depth, DEPTH_MAX))}`;
+  };
+  return text.replace(/"(?:\\.|[^"\\])*"|\[\s*]|{\s*}|[[\]{},:]|\s+/g, (token) => {
+    if (token === "[" || token === "{") return token + line(1);
+    if (token === "]" || token === "}") return line(-1) + token;
+    return token === "," ? token + line(0) : token === ":" ? ": " : token.trim();
+  });
 }
 
 function hexadecimal(content) {

@@ -1,7 +1,7 @@
 // The dialog of one camera: its live view, the tools that draw into it, and the resulting lines for device.toml.
 
 import { Calibrating } from "./calibrating.js";
-import { h, show, tally, write } from "../../../http/page/browser/dom.js";
+import { h, show, tally, write, writeProse } from "../../../http/page/browser/dom.js";
 import { Editor } from "./editor.js";
 import { ask } from "../../../http/page/browser/feed.js";
 import { CameraSaving } from "./camera_saving.js";
@@ -139,7 +139,7 @@ export class CameraDialog {
     if (running && !problem) this.saving.offer(drawn, geometryOf(running));
     write(this.fit, fit);
     write(this.toml, toml && "delay_ms" in drawn ? `${toml}delay_ms = ${drawn.delay_ms}\n` : toml);
-    write(this.verdict, problem ?? (isRunning ? toml && "The camera runs with these lines." : todo));
+    writeProse(this.verdict, problem ?? (isRunning ? toml && "The camera runs with these lines." : todo));
     write(this.copy, "Copy");
     this.verdict.classList.toggle("bad", Boolean(problem));
     this.copy.disabled = !toml;

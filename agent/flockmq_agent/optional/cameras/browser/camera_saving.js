@@ -1,12 +1,13 @@
 // Saves a camera's geometry, and says whether a setting or device.toml is in force.
 
+import { once } from "../../../http/page/browser/actions.js";
 import { h, write } from "../../../http/page/browser/dom.js";
 import { save } from "../../../http/page/browser/saving.js";
 
 export class CameraSaving {
   constructor(element, fleet) {
     this.fleet = fleet;
-    const button = (text, values, props) => h("button", { text, ...props, onclick: () => save({ ...this.camera, values: values() }, this.result) });
+    const button = (text, values, props) => h("button", { text, ...props, onclick: once(() => save({ ...this.camera, values: values() }, this.result)) });
     this.save = button("Save", () => this.changes, { class: "main" });
     this.revert = button("Use device.toml", () => null, { title: "Remove the camera's setting" });
     this.accept = button("The floor points still fit", () => ({ view_checked: new Date().toISOString() }));

@@ -1,6 +1,6 @@
 // The panel of recorded stops (`optional/hall/stops/records.py`). It can show a past moment on the map.
 
-import { count, h, moment, show, write } from "../../../http/page/browser/dom.js";
+import { count, h, moment, show, write, writeProse } from "../../../http/page/browser/dom.js";
 import { ask } from "../../../http/page/browser/feed.js";
 import { optionalPanels } from "../../../http/page/browser/optional.js";
 
@@ -32,7 +32,7 @@ export class Stops {
     write(this.about, `Asking ${query.device}…`);
     const { records = [], problem } = await ask("stops", query).catch((error) => ({ problem: error.message }));
     if (this.query !== query) return;
-    write(this.about, problem || `${count(records.length, "record")} of ${query.device}, the newest first`);
+    writeProse(this.about, problem || `${count(records.length, "record")} of ${query.device}, the newest first`);
     this.rows.replaceChildren(...records.reverse().map((record) => this.row(query.device, record)));
   }
 

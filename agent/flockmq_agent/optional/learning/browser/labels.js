@@ -1,6 +1,7 @@
 // Panel of the labels that users have taught this device's model. Hidden unless device.toml has [learn].
 
-import { count, h, names, show, write } from "../../../http/page/browser/dom.js";
+import { once, report } from "../../../http/page/browser/actions.js";
+import { count, h, names, show, write, writeProse } from "../../../http/page/browser/dom.js";
 import { ask } from "../../../http/page/browser/feed.js";
 import { optionalPanels } from "../../../http/page/browser/optional.js";
 import { Polled } from "../../../http/page/browser/polled.js";
@@ -14,10 +15,7 @@ class Labels extends Polled {
     this.input = section.querySelector("input");
     this.result = section.querySelector("output");
     this.list = section.querySelector("ul");
-    this.form.addEventListener("submit", (event) => {
-      event.preventDefault();
-      this.teach({ label: this.input.value });
-    });
+    this.form.addEventListener("submit", once(() => this.teach({ label: this.input.value })));
   }
 
   /** Show the controls that the user may use. */
@@ -32,23 +30,18 @@ class Labels extends Polled {
   }
 
   async teach(request) {
-    this.result.className = "";
-    write(this.result, "…");
-    try {
+    await report(this.result, "…", async () => {
       const { label, examples, moved_from: earlier } = await ask("teach", request);
       const moved = earlier ? `, which no longer count as ${earlier}` : "";
       const learnt = `${label}: learnt from ${count(examples, "example")}${moved}`;
-      write(this.result, request.forget ? `${label} is forgotten` : learnt);
       if (!request.forget) this.input.value = "";
-    } catch (error) {
-      this.result.className = "bad";
-      write(this.result, error.message);
-    }
+      return request.forget ? `${label} is forgotten` : learnt;
+    });
     this.refresh();
   }
 
   draw({ now, problem, labels }) {
-    write(this.about, now ? `now: ${now}` : problem || "");
+    writeProse(this.about, now ? `now: ${now}` : problem || "");
     show(this.list, labels, ({ label }) => label, ({ label }) => this.make(label), (item, { examples, tested, recognised, devices, maker }) => {
       const others = [...(maker ? ["the model's maker"] : []), ...devices];
       const words = [examples && count(examples, "example"), tested && `${recognised} of ${tested} recognised`, others.length && `taught by ${names(others)}`];
@@ -58,7 +51,7 @@ class Labels extends Polled {
   }
 
   make(label) {
-    const forget = h("button", { class: "small", text: "Forget", "aria-label": `Forget ${label}`, onclick: () => this.teach({ label, forget: true }) });
+    const forget = h("button", { class: "small", text: "Forget", "aria-label": `Forget ${label}`, onclick: once(() => this.teach({ label, forget: true })) });
     return h("li", {}, h("b", { text: label }), h("span"), forget);
   }
 }

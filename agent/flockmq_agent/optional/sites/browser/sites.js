@@ -1,6 +1,6 @@
 // Panel of the sites on the backbone, from their gateways' summaries; each links to its page. Hidden with only one site.
 
-import { count, h, moment, show, sign, write, writeAll } from "../../../http/page/browser/dom.js";
+import { count, h, moment, show, sign, write, writeAll, writeProse } from "../../../http/page/browser/dom.js";
 import { optionalPanels } from "../../../http/page/browser/optional.js";
 import { Polled } from "../../../http/page/browser/polled.js";
 
@@ -32,7 +32,7 @@ class Sites extends Polled {
         const address = site.name === this.own ? "./" : `?${new URLSearchParams({ site: site.name })}`;
         row.cells[0].replaceChildren(sign(site.away ? "lost" : "up", words), h("a", { href: address, text: site.name }));
       }
-      writeAll(row.cells, [words, `${devices.up ?? 0} of ${all} up`, running.join(", "), [...missing.map((device) => `${device} is lost`), ...problems].join("; ")], 1);
+      writeAll(row.cells, [words, `${devices.up ?? 0} of ${all} up`, running.join(", "), [...missing.map((device) => `${device} is lost`), ...problems].join("; ")], 1, writeProse);
     });
   }
 }

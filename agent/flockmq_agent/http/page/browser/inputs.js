@@ -1,0 +1,46 @@
+// The inputs of the model on the device that serves this page. The device lists them only while this panel is in view.
+
+import { writeAge } from "./ages.js";
+import { fill, h, prose, value, write } from "./dom.js";
+import { Polled } from "./polled.js";
+
+const EVERY_MS = 1000;
+
+export class Inputs extends Polled {
+  constructor(section) {
+    super(section, "value", EVERY_MS);
+    this.list = section.querySelector("div");
+    new IntersectionObserver((changes) => {
+      this.isSeen = changes.at(-1).isIntersecting;
+      this.refresh();
+    }).observe(section);
+  }
+
+  question() {
+    return { topic: "local/flockmq/inputs", whole: true };
+  }
+
+  update(fleet) {
+    this.device = fleet.reader.device;
+    this.section.hidden = !fleet.devices().some(({ name, models, decision }) => name === this.device && (models.length || decision != null));
+  }
+
+  async refresh() {
+    if (this.isSeen) await super.refresh();
+  }
+
+  draw(message, askedAt) {
+    if (!message) return write(this.about, `waiting for the model on ${this.device} to run`);
+    const { model, version, inputs = {}, problem } = JSON.parse(message.text);
+    const when = h("span");
+    writeAge(when, askedAt - message.age);
+    this.about.replaceChildren(`${[model, version].filter(Boolean).join(" ")} on ${this.device}, `, when);
+    fill(this.list, ...(problem ? [h("p", {}, "The model cannot run: ", ...prose(problem))] : Object.entries(inputs).map(table)));
+  }
+}
+
+function table([name, { shape, columns, rows = [] }]) {
+  const line = (tag, cells) => h("tr", {}, ...cells.map((cell) => h(tag, { text: typeof cell === "number" ? value(Number(cell.toPrecision(6))) : cell ?? "NaN" })));
+  const caption = h("caption", {}, h("b", { text: name }), ` ${shape.join(" × ")}`);
+  return h("table", {}, caption, columns && h("thead", {}, line("th", columns)), h("tbody", {}, ...rows.map((row) => line("td", row))));
+}

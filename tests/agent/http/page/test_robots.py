@@ -1,0 +1,38 @@
+"""The dashboard says why a robot does not drive."""
+
+import pytest
+
+from flockmq_agent.contract.payloads.resources import STOP_OFF, STOP_ON, STOP_UNHEARD
+from flockmq_agent.fleet.stop_signal.permit import STOPPED, UNINFORMED
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from tests.agent.http.page.pages import heartbeat, layout, resources, status
+
+pytestmark = pytest.mark.slow
+
+
+def test_each_robot_shows_its_reasons_and_is_stopped_only_once_its_motors_are(run, tmp_path):
+    async def story(here, page):
+        def tell(rover, stop, **reasons):
+            used = resources(rover, wall_ms(), stop=stop, stop_reasons=reasons)
+            for message in status(rover), heartbeat(rover), layout(rover, (0, 0, 0)), used:
+                here.node.publish_nowait(*message)
+
+        async def shows(rover, text, why):
+            await page.locator("#devices tr", has_text=f"{rover}{text}: {why}").wait_for()
+            await page.locator("#map .placed li", has_text=f"{rover}{text}{why}").wait_for()
+
+        await page.goto("/")
+        tell("r2", STOP_OFF, start=UNINFORMED)
+        await shows("r2", "may not move", UNINFORMED)
+
+        tell("r2", STOP_UNHEARD, operator=STOPPED)
+        await shows("r2", "stop not confirmed", STOPPED)
+        tell("r2", STOP_ON, operator=STOPPED)
+        await shows("r2", "motors stopped", STOPPED)
+        tell("r2", STOP_ON)  # as release 0.15.0 says it, which does not hear from the motors
+        await page.locator("#devices tr", has_text="r2stop not confirmed").wait_for()
+
+        tell("r2", STOP_OFF)
+        await page.locator("#devices tr", has_text="r2relays").wait_for()
+
+    run(story, tmp_path)
