@@ -85,7 +85,7 @@ class DeviceReady(_Record, frozen=True, tag="r"):
 
 
 class FaultRequested(_Record, frozen=True, tag="w"):
-    """An operator has requested a fault injection or a rollback on the device's web page."""
+    """An operator has requested a fault injection on the device's web page."""
 
     drill: str
     subject: str

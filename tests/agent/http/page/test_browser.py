@@ -1,4 +1,4 @@
-"""The page in a real Chromium: the demos, a killed device, a rollout, and a payload that looks like a script.
+"""The page in a real Chromium: the demos, a killed device, a rollback, and a payload that looks like a script.
 
 With README_PICTURE=1 in the environment, the pictures of the demos in docs/ are made again.
 That needs a quiet machine.
@@ -98,7 +98,7 @@ def page():
 
 
 @pytest.mark.demo
-def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
+def test_fleet_with_a_fault_a_rollback_and_a_script(city, page):
     page.goto(city)
     rows = page.locator("#devices tbody tr")
     all_answer = page.get_by_text(f"All {len(DEVICES)} devices are up.")
@@ -116,8 +116,8 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
     all_answer.wait_for()
 
     page.get_by_role("button", name="Roll back").click()
-    page.get_by_role("button", name="Roll back to version").click()
-    page.get_by_text("forecaster 2 on 5 of 5 devices").wait_for()
+    page.get_by_text("forecaster has no usable version older than 1").wait_for()
+    page.keyboard.press("Escape")
 
     page.locator("#mesh .about", has_text=f"{len(LINKS)} links").wait_for()
     rows.filter(has_text=" MB").nth(len(DEVICES) - 1).wait_for()
@@ -168,6 +168,8 @@ def test_swarm_has_its_three_rocks_under_their_ids(swarm, page):
         page.screenshot(path=PICTURES / "swarm.png")
     page.locator("#map .objects li", has_text=re.compile("^3 \u00d7 rock.*a, b and c$")).wait_for()
     assert page.locator("#map .legend .unwatched").is_hidden()
+    page.locator("#inputs").scroll_into_view_if_needed()
+    page.locator("#inputs table", has_text="rock_m").get_by_role("cell").wait_for()
     assert (PICTURES / "swarm.png").stat().st_size <= PICTURE_BYTES_MAX
 
 
