@@ -205,7 +205,7 @@ PLANTS: Final = {
     ),
     "obstacles-not-resumed": PlantedBug(
         "a restarted device does not take over its obstacles, so their removal has no effect",
-        "report,report,restart,restart,withdraw,withdraw", ReportedObstacles, "resume", returns(None), seed=1,
+        "report,report,restart,restart,withdraw,withdraw", ReportedObstacles, "resume", returns(None), seed=3,
     ),
     "reset-before-catching-up": PlantedBug(
         "a set, a clear or a removal acts before its device has caught up",

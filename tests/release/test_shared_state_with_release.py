@@ -23,6 +23,7 @@ async def main():
         while True:
             world = device.world.snapshot()
             shown = {"counts": dict(world.counts), "obstacles": len(world.obstacles)}
+            shown["objects"] = len(world.objects)
             await device.publish("shown", shown, qos=1, retain=True)
             await asyncio.sleep(0.1)
 
@@ -56,7 +57,9 @@ def old_device(tmp_path):
 
 
 def shown_by_old(device):
-    return json.loads(device.node.retained_value("shown") or '{"counts": {}, "obstacles": 0}')
+    return json.loads(
+        device.node.retained_value("shown") or '{"counts": {}, "obstacles": 0, "objects": 0}'
+    )
 
 
 def outdated(device):
@@ -113,3 +116,32 @@ async def test_state_survives_the_way_back_to_the_release_and_the_next_upgrade(
                 await until(lambda d=device: d.world.snapshot().counts == expected, "the totals")
                 assert device.world.snapshot().sets == {"Vet_1": {"Liesl"}}
                 assert device.records("t") == {"k": 1}
+
+
+async def test_claims_and_removals_cross_the_release(settings, old_device):
+    floor = {"floor": {"pose": "pose", "body": {"kind": "robot"}}}
+    pose = {"x_m": 0, "y_m": 0, "heading_rad": 0, "claim": "s1", "load_kg": 2}
+    async with flockmq.Device(settings("a") | floor) as a, flockmq.Device(settings("b")) as b:
+        with old_device(settings("old", a, b)):
+            await a.report_obstacle("s1", "sample", 1, 1, shared=True, ttl_s=600)
+            await until(lambda: shown_by_old(b)["obstacles"] == 1, "the report at the release")
+            async with asyncio.timeout(30):
+                while not (b.world.floor("map").claims and shown_by_old(b)["objects"] == 2):
+                    await a.publish("flock/v1/home/sensor/a/pose", pose)
+                    await asyncio.sleep(0.1)
+            await b.remove_obstacle("s1")
+            await until(lambda: not shown_by_old(b)["obstacles"], "the removal at the release")
+
+
+async def test_removal_survives_the_way_back_to_the_release_and_the_next_upgrade(
+    settings, old_device
+):
+    async with flockmq.Device(settings("a")) as a:
+        await a.remove_obstacle("s1")
+        await a.report_obstacle("s2", "sample", 1, 1, shared=True, ttl_s=600)
+    async with flockmq.Device(settings("b")) as b:
+        with old_device(settings("a", b)):
+            await until(lambda: shown_by_old(b)["obstacles"] == 1, "the report at the release")
+    async with flockmq.Device(settings("a")) as a:
+        await until(lambda: a.world.floor_state.shared.removed_ms("s1") > 0, "the removal")
+        assert list(a.world.snapshot().obstacles) == [("a", "s2")]

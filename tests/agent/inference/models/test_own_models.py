@@ -133,6 +133,7 @@ async def test_robot_without_a_sensor_decides_from_the_floor(tmp_path):
         await each.node.publish(f"flock/v1/{SITE}/tracks/a/door", report)
         await until(lambda: result(each), "a result")
         assert result(each).outputs == {"y": [[[3, 2], [0, 0]]]}
+        assert result(each).rows == {"x": (thing(1, 4, 3).object, None)}
         assert result(each).state_age_ms >= 1250
         # The scan is older than deadline_ms, which limits only the wait for the model.
         assert json.loads(results[0].payload)["latency_ms"] >= 1250
