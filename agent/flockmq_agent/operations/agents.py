@@ -13,8 +13,9 @@ An agent that is restarted within its timeout is never lost. The device therefor
 connection ends without a goodbye (`agent_ends.py`). Each such end is a problem until the agent runs steadily again
 (`agent_problems.py`), but its state stays `up`.
 
-A rollout asks whether its version has ended an agent. Only agents that subscribe to something which the model produces
-or drives count for that (`driven_topics.py`, `agent_subscriptions.py`).
+A rollout asks whether its version has ended an agent, and whether the agents run, without which the version proves
+nothing. Only agents that subscribe to something which the model produces or drives count for that (`driven_topics.py`,
+`agent_subscriptions.py`).
 
 The states are also stored, so an agent that does not return after a restart of its device is lost, too.
 """
@@ -44,7 +45,7 @@ from flockmq_agent.core.parts.events import (
 )
 from flockmq_agent.core.parts.protocols import WatchesAgents
 from flockmq_agent.core.reports.activity import LastHeartbeat
-from flockmq_agent.operations.agent_ends import AgentEnds
+from flockmq_agent.operations.agent_ends import STEADY_S, AgentEnds
 from flockmq_agent.operations.agent_problems import NOT_RUNNING, CrashReport, agent_problem
 from flockmq_agent.operations.agent_subscriptions import AgentSubscriptions
 from flockmq_agent.operations.driven_topics import driven_topics
@@ -112,6 +113,8 @@ class LocalAgents(StateWriter, WatchesAgents):
         self._ends: defaultdict[str, AgentEnds] = defaultdict(AgentEnds)
         self._returned: set[str] = set()
         """The agents that have sent a heartbeat since the device's start, and since their last `restarting`."""
+        self._up_since_s: dict[str, float] = {}
+        """When each of those agents sent its first heartbeat, or the first after it was lost."""
         self._programs: dict[str, str] = {}
         """For each agent that uses `flockmq.connect`, the name of its link."""
         self._subscriptions = AgentSubscriptions()
@@ -130,6 +133,8 @@ class LocalAgents(StateWriter, WatchesAgents):
             self._make_room_for(name)
         self._last_seen_s[agent_id] = now_s = time.monotonic()
         self._ends[agent_id].note_heartbeat(now_s)
+        if agent_id not in self._returned or self._agents[agent_id].state == "lost":
+            self._up_since_s[agent_id] = now_s
         self._returned.add(agent_id)
         self._update(agent_id, _Agent(timeout_s, "up", unless_id(name)))
 
@@ -178,6 +183,7 @@ class LocalAgents(StateWriter, WatchesAgents):
         agent_id = id_for(name)
         self._ends.pop(agent_id, None)
         self._returned.discard(agent_id)
+        self._up_since_s.pop(agent_id, None)
         self._programs.pop(agent_id, None)
         self._subscriptions.forget(agent_id)
         if self._crash and self._concerns(self._crash, agent_id):
@@ -202,19 +208,26 @@ class LocalAgents(StateWriter, WatchesAgents):
         return partial(self._judge, living, driven_topics(self._config, model), now_s)
 
     def _judge(
-        self, agent_ids: Sequence[str], driven: set[str], from_s: float, until_s: float
+        self, living: Sequence[str], driven: set[str], from_s: float, until_s: float
     ) -> AgentsVerdict:
-        """Return what has become of these agents in a health window, which has lasted from `from_s` until `until_s`.
+        """Return what has become of the agents in a health window, which has lasted from `from_s` until `until_s`.
 
-        An agent that has not returned from a goodbye or from an intended restart was not ended by the version.
+        The version is blamed only for the agents in `living`, and not for one that has yet to return from an intended
+        restart or from the device's start.
         """
-        now_s, is_open = time.monotonic(), False
-        for agent_id in filter(self._returned.__contains__, agent_ids):
+        now_s, is_open, doubt, has_reader = time.monotonic(), False, "", False
+        for agent_id in sorted(self._returned):
             agent, ends = self._agents[agent_id], self._ends[agent_id]
             name, is_lost = agent.name or agent_id, agent.state == "lost"
             seen_s = self._last_seen_s[agent_id]
             silence_s = (seen_s, seen_s + agent.timeout_s) if is_lost else None
             if not self._subscriptions.may_read(agent_id, driven, silence_s):
+                continue
+            has_reader = True
+            if agent_id not in living:
+                is_new = now_s - self._up_since_s[agent_id] < STEADY_S
+                if is_lost or is_new or not ends.is_steady(now_s):
+                    doubt = f"the agent {name} does not run steadily"
                 continue
             if ends.has_crashed_throughout(from_s, until_s):
                 return AgentsVerdict(
@@ -225,7 +238,14 @@ class LocalAgents(StateWriter, WatchesAgents):
                     f"the agent {name} was up when the model version changed, and is now lost"
                 )
             is_open = is_open or is_lost or not ends.is_steady(now_s)
-        return AgentsVerdict(is_open=is_open)
+        return AgentsVerdict(is_open=is_open, doubt=doubt if has_reader else self._absence(now_s))
+
+    def _absence(self, now_s: float) -> str:
+        """Name an expected agent that has sent no heartbeat, so that nobody knows what it reads; else return ""."""
+        if absent := self._agents.keys() - self._returned:
+            return f"the agent {self._agents[min(absent)].name or min(absent)} is not running"
+        is_absent = self._is_down_after_crash(now_s) or self._lacks_swarm_agent()
+        return NOT_RUNNING.what if is_absent else ""
 
     def resources(self, resources: Resources) -> Resources:
         """Add the agents' states to the report that the device is about to publish."""
@@ -253,10 +273,18 @@ class LocalAgents(StateWriter, WatchesAgents):
         crash = self._crash if self._crash and self._crash.is_recent(now_s) else None
         findings = list(self._problems_of_known_agents(crash, now_s))
         yield from findings
-        if crash and not findings and all(at_s < crash.at_s for at_s in self._last_seen_s.values()):
+        if crash and not findings and self._is_down_after_crash(now_s):
             yield crash.problem()
-        elif self._config.swarm and not self._agents and not self._has_publishing_client():
+        elif self._lacks_swarm_agent():
             yield NOT_RUNNING
+
+    def _is_down_after_crash(self, now_s: float) -> bool:
+        """Return whether a supervisor has reported a crash recently, and no heartbeat has come since."""
+        crash, seen_s = self._crash, max(self._last_seen_s.values(), default=-math.inf)
+        return crash is not None and crash.is_recent(now_s) and seen_s < crash.at_s
+
+    def _lacks_swarm_agent(self) -> bool:
+        return bool(self._config.swarm) and not self._agents and not self._has_publishing_client()
 
     def _problems_of_known_agents(
         self, crash: CrashReport | None, now_s: float

@@ -260,7 +260,7 @@ async def test_window_passes_if_the_agent_returns_for_good(agent, times, life_s,
 
 
 @pytest.mark.parametrize("verb", ["goodbye", "restarting"])
-async def test_window_passes_if_the_agent_is_stopped_on_purpose(agent, verb):
+async def test_window_does_not_fail_if_the_agent_is_stopped_on_purpose(agent, verb):
     async def story():
         await agent.crash(pause_s=0)
         agent.say(verb)
@@ -269,7 +269,7 @@ async def test_window_passes_if_the_agent_is_stopped_on_purpose(agent, verb):
     assert await failure_after(agent, 60, story) == ""
 
 
-async def test_window_ignores_an_agent_that_was_lost_or_crashing_at_the_switch(agent):
+async def test_version_is_not_blamed_for_an_agent_that_was_lost_or_crashing_at_the_switch(agent):
     await agent.crash(pause_s=10)
     assert await failure_after(agent, 60, lambda: asyncio.sleep(0)) == ""
     await agent.crash(3)
@@ -290,3 +290,43 @@ async def test_window_after_a_restart_blames_only_an_agent_that_has_returned(tim
     async with OneDevice(before.disk) as device:
         agent = Agent(device)
         assert bool(await failure_after(agent, 60, lambda: agent.crash(times))) == fails
+
+
+@pytest.mark.parametrize("times", [1, 999], ids=["lost", "crashing"])
+async def test_agent_that_was_down_at_the_switch_proves_nothing_until_it_runs_steadily(
+    agent, times
+):
+    crashing = asyncio.create_task(agent.crash(times))
+    await asyncio.sleep(15)
+    judge = agent.watch()
+    for _ in range(100):
+        assert judge(0) == ("", False, "the agent Driver_1 does not run steadily")
+        await asyncio.sleep(1)
+    crashing.cancel()
+    await agent.run(1)
+    assert judge(0).doubt
+    await agent.run(STEADY_S)
+    assert judge(0) == ("", False, "")
+
+
+async def test_crashing_agent_that_reads_nothing_of_the_model_raises_no_doubt(agent):
+    await agent.run(1)
+    agent.subscribe("local/flockmq/device")
+    await agent.crash(3)
+    assert agent.watch()(0) == ("", False, "")
+
+
+async def test_agent_that_has_not_returned_after_a_restart_proves_nothing_until_its_goodbye():
+    async with OneDevice() as before:
+        await Agent(before).run(1)
+    async with OneDevice(before.disk) as device:
+        judge = Agent(device).watch()
+        assert judge(0).doubt == "the agent Driver_1 is not running"
+        Agent(device).say("goodbye")
+        assert not judge(0).doubt
+
+
+async def test_agent_that_crashes_before_its_first_heartbeat_proves_nothing():
+    async with OneDevice() as device:
+        device.on_message("local/flockmq/agent/agent.py/crashed", b"OSError")
+        assert Agent(device).watch()(0).doubt == "the agent is not running"

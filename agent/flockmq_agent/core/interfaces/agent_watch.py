@@ -5,12 +5,14 @@ from typing import NamedTuple, TypeAlias
 
 
 class AgentsVerdict(NamedTuple):
-    """What has become of the agents that were up when a version came into use."""
+    """What has become of the agents that read a model, since a version came into use."""
 
     failure: str = ""
-    """Names an agent that is lost or keeps crashing; empty if there is none."""
+    """Names an agent that was running then, and is lost or keeps crashing; empty if there is none."""
     is_open: bool = False
     """Whether an agent has ended so recently that it may either be restarting or have failed."""
+    doubt: str = ""
+    """Names an agent that does not run, but may have another cause than the version; empty if there is none."""
 
 
 AgentWatch: TypeAlias = Callable[[float], AgentsVerdict]

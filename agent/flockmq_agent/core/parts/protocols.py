@@ -49,7 +49,7 @@ class WatchesAgents(Protocol):
 
     @abstractmethod
     def watch_living(self, model: str) -> AgentWatch:
-        """Begin to watch the agents that are up now, as far as a new version of this model can end them."""
+        """Begin to watch the agents that a new version of this model can end."""
 
 
 class HasInputPaths(Protocol):

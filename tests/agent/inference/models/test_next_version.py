@@ -250,3 +250,41 @@ async def test_fleet_does_not_follow_a_version_that_ends_its_canarys_agent(fleet
                 in rover.model["reason"]
             )
             await rover.drives_with("1")
+
+
+async def lose_agent(rover):
+    await rover.device.heartbeat("driver", timeout_s=1)
+    await until(lambda: "driver is lost" in str(rover.device.report()["problems"]), "the loss")
+
+
+async def test_canary_whose_agent_was_lost_before_proves_nothing_but_can_go_back(fleet):
+    watched = "--canary-share 0.2 --health-window 1"
+    async with fleet:
+        rover = await first_rover(fleet, OLD_INPUTS)
+        await rover.drive()
+        await lose_agent(rover)
+        await fleet.publish(2, FIRST.replace("Max", "Min"), watched)
+        await rover.drives_with("2")
+        await until(lambda: "not proven: the agent driver" in rover.model["reason"], "the doubt")
+        printed = await fleet.model("status drive --wait-for 1 --within 1", fails=True)
+        assert "the version is not proven: the agent driver does not run steadily" in printed
+        await fleet.publish(1, FIRST, watched)
+        await rover.drives_with("1")
+        await until(lambda: rover.model["state"] == "active", "the way back")
+
+
+async def test_version_answers_for_an_agent_that_the_unproven_one_before_has_ended(
+    fleet, monkeypatch
+):
+    monkeypatch.setattr(agents, "RETURN_S", 0)
+    async with fleet:
+        rover = await first_rover(fleet, OLD_INPUTS)
+        await rover.drive()
+        await rover.device.heartbeat("driver", timeout_s=600)
+        await fleet.publish(2, FIRST.replace("Max", "Min"), "--health-window 300")
+        await rover.drives_with("2")
+        await lose_agent(rover)
+        await fleet.publish(3, FIRST.replace("Max", "Mean"), "--health-window 3")
+        await rover.drives_with("3")
+        await until(lambda: rover.model["state"] == "rolled-back", "the verdict")
+        await rover.drives_with("1")

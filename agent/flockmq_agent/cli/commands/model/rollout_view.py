@@ -19,6 +19,7 @@ from flockmq_agent.contract.payloads.problem import NOTE, READER
 from flockmq_agent.contract.payloads.resources import STOP_OFF
 from flockmq_agent.inference.models.file_digests import sha256_of
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest, status_name
+from flockmq_agent.inference.models.rollout.canaries.selection import NOT_PROVEN
 from flockmq_broker.api.security import (
     ManifestSignatureError,
     manifest_in,
@@ -140,9 +141,11 @@ class RolloutView:
                     yield printable(f"{device}: {problem.what}: {problem.why}; {problem.do}")
 
     def delays(self) -> dict[str, str]:
-        """Return a sentence for each cause that keeps the model of a device in its health window from running."""
+        """Return a sentence for each cause that keeps a device's health window from beginning or ending."""
         delays: dict[str, str] = {}
         for device, status in sorted(self.current_statuses().items()):
+            if status.state == "watched" and status.reason.startswith(NOT_PROVEN):
+                delays[device] = printable(f"on {device}, the version is {status.reason}")
             if status.state != "watched" or (resources := self._consumers.get(device)) is None:
                 continue
             if resources.stop and resources.stop != STOP_OFF:

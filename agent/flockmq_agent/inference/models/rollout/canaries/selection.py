@@ -22,9 +22,9 @@ A false status can hold a version back, or release a version that harmed the can
 silent costs one round. Each round excludes at least one such device, so the wait ends, unless the version is held: then
 an operator must publish a newer one.
 
-A canary without inferences proves nothing, so it does not count as healthy. A round does not end while this device's
-running version makes no inferences either: when a plant stands still at night, another canary would prove just as
-little.
+A canary without inferences, or whose agent does not run, proves nothing, so it does not count as healthy. A round does
+not end while this device's running version makes no inferences either: when a plant stands still at night, another
+canary would prove just as little.
 """
 
 from __future__ import annotations
@@ -52,6 +52,8 @@ ROUNDING: Final = 1e-9
 BAD: Final = frozenset({"failed", "rolled-back"})
 RUNNING: Final = frozenset({"watched", "active"})
 """States in which a version is in use."""
+NOT_PROVEN: Final = "not proven"
+"""Begins the reason of a device that stays `watched`, because an agent that reads the model does not run."""
 
 
 class PeerStatus(NamedTuple):
