@@ -62,6 +62,11 @@ class _Tags:
         del topic
         return True
 
+    def is_withdrawn(self, topic: str, payload: bytes, rank: int) -> bool:
+        """Return False, since no operator is revoked."""
+        del topic, payload, rank
+        return False
+
     def is_refutable(self, topic: str, payload: bytes, rank: int) -> bool:
         del topic, payload, rank
         return False

@@ -41,7 +41,7 @@ def virtual_discovery(dial: Callable[[str, str], None]) -> Iterator[None]:
     chance, announced = random.Random(1), dict[int, tuple[mdns.Mdns, Context]]()
 
     def hear(listener: mdns.Mdns, speaker: mdns.Mdns) -> None:
-        device, _, _, host, port = speaker._service
+        device, _, _, host, port, _ = speaker._service
         listener._found(Neighbour(device, host, port))
         listener._on_medium(device, speaker._medium)
 

@@ -3,7 +3,8 @@
 
 A device admits other machines only with mutual TLS, and for a container the host is another machine. This program
 accepts plain connections at each PORT. If the TARGET is `host:port`, it forwards them over TLS with a certificate of
-its own. A path is the Unix socket of a device's amqtt (`share-amqtt.sh`).
+its own. It declares itself as a relay, so that a device with `[users]` still requires a login. A path is
+the Unix socket of a device's amqtt (`share-amqtt.sh`).
 
 Compose publishes the ports on the host's loopback only. That is not enough: other containers can reach the ports, and
 before Docker Engine 28 so can machines in the host's network segment. The relay therefore checks each peer's address.
@@ -23,6 +24,7 @@ from typing import Final
 IDENTITY: Final = Path("/var/lib/flockmq/identity")
 DOCKER_DESKTOP_HOST: Final = "192.168.65.1"
 """The address from which Docker Desktop forwards connections. Docker Engine uses the container's default gateway."""
+RELAY_ALPN: Final = "flockmq-relay/1"
 CONNECT_S: Final = 30.0
 """How long a client waits for a device that is starting. A start takes 5 s on two cores (measured)."""
 RETRY_S: Final = 0.5
@@ -104,6 +106,7 @@ async def serve(targets: dict[int, str]) -> None:
     """Forward each port to its target until the process is stopped."""
     tls = ssl.create_default_context(cafile=IDENTITY / "ca.pem")
     tls.load_cert_chain(IDENTITY / "own.pem", IDENTITY / "own.key")
+    tls.set_alpn_protocols([RELAY_ALPN])
     routes = await asyncio.to_thread(Path("/proc/net/route").read_text)
     hosts = default_gateways(routes) | {DOCKER_DESKTOP_HOST}
     async with asyncio.TaskGroup() as servers:

@@ -38,7 +38,7 @@ __all__ = ["TLS_PORT", "simulated_system"]
 TLS_PORT: Final = 8883
 _TIME_ERROR: Final = 5
 """What adjtimex(2) returns for a clock that is not synchronised."""
-_TLS_1_3: Final = SimpleNamespace(version=lambda: "TLSv1.3")
+_TLS_1_3: Final = SimpleNamespace(selected_alpn_protocol=lambda: None, version=lambda: "TLSv1.3")
 
 _Replacement = tuple[object, str, object]
 

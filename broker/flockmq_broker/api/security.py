@@ -55,6 +55,8 @@ if TYPE_CHECKING:
     from flockmq_broker.security.identity.revocations import split_lists
     from flockmq_broker.security.identity.revoked import RevokedSerials
     from flockmq_broker.security.identity.tls import (
+        NOT_ADMITTED_HINT,
+        OF_OTHER_FLEET,
         UNFINISHED_HANDSHAKES,
         WITHOUT_CERTIFICATE,
         explain,

@@ -72,6 +72,9 @@ logger = get_logger(__name__)
 
 KEYS_ALPN: Final = "flockmq-datagrams/1"
 """The ALPN name of a connection that fetches the keys for datagrams."""
+RELAY_ALPN: Final = "flockmq-relay/1"
+"""The ALPN name by which a member declares that it forwards another program's connection. Its certificate is then no
+login."""
 _REASONS_MAX: Final = 32
 """Reasons that are counted separately; a certificate of the fleet can be invalid in a dozen ways."""
 _NEIGHBOURS_MAX: Final = 256
@@ -132,6 +135,7 @@ class Trust:
         self.neighbours_ms: Callable[[], int] = lambda: 0
         """Returns the time by the neighbours' clocks; `CredentialUpdater` sets it."""
         self.server = tls_context(ssl.PROTOCOL_TLS_SERVER)
+        self.server.set_alpn_protocols([RELAY_ALPN])
         self.client = tls_context(ssl.PROTOCOL_TLS_CLIENT)
         self.client_for_keys = tls_context(ssl.PROTOCOL_TLS_CLIENT)
         self.client_for_keys.set_alpn_protocols([KEYS_ALPN])
@@ -166,6 +170,13 @@ class Trust:
 
             self._host_names = dns_names(self._own_pem)
         return self._host_names
+
+    @property
+    def authority_id(self) -> str:
+        """A short digest that is the same on all devices of the fleet."""
+        from flockmq_broker.security.identity.certificates import authority_id  # noqa: PLC0415 - saves many commands 12 MB
+
+        return authority_id(self._authority_pem)
 
     def moment(self) -> WallClockReading:
         """Return the time by which certificates are checked."""
@@ -244,6 +255,7 @@ class Trust:
         """Return a context like `server` that also accepts clients without a certificate. Renewals update it."""
         context = tls_context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_OPTIONAL
+        context.set_alpn_protocols([RELAY_ALPN])
         self._configure(context, self._own_pem)
         self._contexts.append(context)
         return context

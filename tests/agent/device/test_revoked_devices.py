@@ -287,3 +287,50 @@ def test_device_that_knows_of_its_own_revocation_does_not_repeat_its_reports():
         assert not delivered
 
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
+
+
+async def problems_during(fleet, seconds):
+    found = set()
+    for _ in range(seconds // 5):
+        await fleet.wait(5)
+        for board in fleet.running:
+            problems = board.read(lambda device: device.report())["problems"]
+            found |= {(board.name, each["kind"], each.get("do")) for each in problems}
+    return found
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_nobody_is_blamed_when_a_wiped_board_returns_after_revocations():
+    async def story(fleet):
+        a, b, _ = await start(fleet, "abc")
+        operator = fleet.office.operators[0]
+        await fleet.office.publish_model(operator, a, "drive", 1)
+        await b.end("stop")
+        await fleet.office.revoke(operator, a)
+        await fleet.wait(20)
+        await fleet.office.revoke("b", a)
+        await replace(fleet, b)
+        kinds = {kind for _, kind, _ in await problems_during(fleet, 30)}
+        assert not kinds & {"refused_tags", "refused_messages", "link"}
+        assert_one_world(fleet)
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_wiped_board_that_is_revoked_suspects_its_own_certificate():
+    async def story(fleet):
+        a, b, _ = await start(fleet, "abc")
+        await b.end("stop")
+        await fleet.office.revoke("b", a)
+        b.lose_state(None)
+        await b.start()
+        found = await problems_during(fleet, 80)
+        assert not [each for each in found if each[:2] == ("b", "device")]
+        advice = [do for name, kind, do in found if name == "b" and kind in {"alone", "link"}]
+        assert advice
+        assert all("this device's certificate" in do for do in advice)
+
+    run_fleet(story, 1, [release(PRESENT)], tags="mac")

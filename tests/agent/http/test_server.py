@@ -1,6 +1,7 @@
 """The HTTP server: who is let in, from where, and what happens to clients that do not behave."""
 
 import asyncio
+import runpy
 import socket
 import ssl
 import time
@@ -21,6 +22,7 @@ from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
 from tests.agent.http.servers import ask, login, read_answer, request_bytes, serving
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
+from tests.support.paths import ROOT
 from tests.support.users import written
 from tests.support.waiting import until
 
@@ -408,6 +410,21 @@ async def test_other_addresses_need_a_certificate_or_a_password(
         assert (await ask(server, "/who", ssl=viewer)).status == 401
 
     await run(story, tmp_path, host="0.0.0.0", tls=tls, users=users(tmp_path))
+
+
+@pytest.mark.event_loop("uvloop")
+@pytest.mark.parametrize("has_users", [False, True])
+async def test_certificate_of_a_relay_is_no_login(tmp_path, quick_hashes, has_users):
+    fleet = FleetIdentities(tmp_path)
+    relay = client_context(fleet, "relay")
+    relay.set_alpn_protocols([runpy.run_path(str(ROOT / "deploy/compose/relay.py"))["RELAY_ALPN"]])
+
+    async def story(server):
+        assert (await ask(server, "/who", ssl=relay)).status == (401 if has_users else 200)
+        assert (await ask(server, "/who", ssl=relay, headers=login("anna", "secret"))).status == 200
+
+    logins = {"users": users(tmp_path)} if has_users else {}
+    await run(story, tmp_path, host="0.0.0.0", tls=fleet.tls("a"), **logins)
 
 
 @pytest.mark.slow

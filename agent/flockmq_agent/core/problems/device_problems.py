@@ -19,6 +19,7 @@ from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.problems.problem_list import ProblemList
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.core.reports.process_usage import IDLE, LoopLoad
+from flockmq_broker.api.security import OF_OTHER_FLEET
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -76,7 +77,9 @@ class DeviceProblems:
         self._last_neighbours = (neighbours or self._last_neighbours) - retired
         announced = {name for name, device in fields.known.items() if device.source == "mdns"}
         self._retired = ((self._retired | retired) & announced) - self._fleet
-        fields = _without_devices(fields, self._retired)
+        # Only for 0.15.0: its announcements name no fleet, so that only a handshake reveals another one.
+        strangers = {name for name in announced if fields.dial_failures.get(name) in OF_OTHER_FLEET}
+        fields = _without_devices(fields, self._retired | (strangers - self._fleet))
         own = own_problems(fields, states, was_linked=bool(self._last_neighbours))
         of_parts = tuple(of_parts)
         # A sensor that names its own fault knows the remedy better than its state can tell.

@@ -14,7 +14,12 @@ from flockmq_agent.core.interfaces.sensor import BLIND, IMPAIRED, WORKING_STATES
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.problems.outdated import outdated
 from flockmq_broker.api.node import CursorKind, LossCause
-from flockmq_broker.api.security import UNFINISHED_HANDSHAKES, WITHOUT_CERTIFICATE
+from flockmq_broker.api.security import (
+    NOT_ADMITTED_HINT,
+    OF_OTHER_FLEET,
+    UNFINISHED_HANDSHAKES,
+    WITHOUT_CERTIFICATE,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -51,6 +56,11 @@ _FIX_DISK: Final = "free some space or replace the disk; `flockmq doctor` shows 
 _STEADY: Final = "raise steady_kbit_s in device.toml"
 MIB: Final = 1024 * 1024
 _DELETE: Final = "delete unused topics by publishing an empty retained message"
+
+_CHECK_CERTIFICATE: Final = (
+    "run `flockmq status` at a neighbour; if it lists this device's certificate as revoked or expired, enrol this "
+    "device again"
+)
 
 
 def own_problems(
@@ -150,7 +160,11 @@ def _links(
         yield outdated(name, release)
     for name, failure in report.dial_failures.items():
         if name not in linked and name not in report.outdated_neighbours:
-            yield from _unreachable(name, report.closed_links.get(name, failure), states.get(name))
+            reason, refusal = (
+                report.closed_links.get(name, failure),
+                _refusal(report, name, failure),
+            )
+            yield from refusal or _unreachable(name, reason, states.get(name))
     for link in report.links:
         if link.established and link.rtt_ms is not None and link.rtt_ms > SLOW_MS:
             yield ProblemFinding(
@@ -202,17 +216,43 @@ def _alone(report: DeviceReport, *, was_linked: bool) -> Iterator[ProblemFinding
     """Yield the problem, if any, of a device without a link. It may be the first of its fleet."""
     discovery = report.discovery
     do = "check this device's network, and whether the other devices are running"
+    if any(NOT_ADMITTED_HINT in why for why in report.dial_failures.values()):
+        do = _CHECK_CERTIFICATE
     if was_linked or report.known or report.hubs or discovery.seeds or report.dial_failures:
         yield ProblemFinding(
             "alone", "no link to any other device",
             "; ".join(f"{name}: {why}" for name, why in report.dial_failures.items()),
             f"{do}; {IPV6_REMEDY}" if discovery.is_alone_on_ipv6 else do, FAILING, after_s=ALONE_S,
         )  # fmt: skip
+    elif discovery.of_other_fleet:
+        yield ProblemFinding(
+            "alone", "no other device of this fleet has been found",
+            f"{discovery.of_other_fleet} has the same site name, but belongs to another fleet",
+            "start this fleet's other devices; to work together, two devices need identities from one authority",
+            NOTE, after_s=ALONE_S,
+        )  # fmt: skip
     elif discovery.is_alone_on_ipv6:
         yield ProblemFinding(
             "alone", "no other device can be found", "this machine has only IPv6, and mDNS needs IPv4",
             IPV6_REMEDY, NOTE, after_s=ALONE_S,
         )  # fmt: skip
+
+
+def _refusal(report: DeviceReport, name: str, reason: str) -> list[ProblemFinding]:
+    """Return the problem, if any, of a link that fails because of a certificate. Starting the device is no remedy."""
+    if report.identity is not None and name in report.identity.revoked_devices:
+        do = "remove it from the neighbours in device.toml, or enrol its replacement"
+        what, level = f"no link to {name}, which is revoked", NOTE
+    elif NOT_ADMITTED_HINT in reason:
+        what, do, level = f"{name} refuses this device", _CHECK_CERTIFICATE, BAD
+    elif reason in OF_OTHER_FLEET:
+        do = (
+            "correct its address in device.toml, or give both devices identities from one authority"
+        )
+        what, level = f"no link to {name}, since another fleet's device answers there", BAD
+    else:
+        return []
+    return [ProblemFinding("link", what, reason, do, level, about=name, after_s=ALONE_S)]
 
 
 def _unreachable(name: str, reason: str, state: str | None) -> Iterator[ProblemFinding]:
@@ -478,15 +518,17 @@ def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
 
 
 def _refused_connections(refused: Mapping[str, int], last_refused: str) -> Iterator[ProblemFinding]:
-    """Yield a note about refused certificates, and another about clients that came without one."""
+    """Yield notes about refused certificates, other fleets, and clients that came without a certificate."""
     missing = {why: times for why, times in refused.items() if why.startswith(WITHOUT_CERTIFICATE)}
-    invalid = {
-        why: times
-        for why, times in refused.items()
-        if why not in missing and why not in UNFINISHED_HANDSHAKES
-    }
+    foreign = {why: times for why, times in refused.items() if why in OF_OTHER_FLEET}
+    explained = {*missing, *foreign, *UNFINISHED_HANDSHAKES}
+    invalid = {why: times for why, times in refused.items() if why not in explained}
     for kind, what, counted, do in (
         ("refused_certificates", "certificates refused", invalid, "enrol that device again, or remove it"),
+        (
+            "other_fleet", "connections with another fleet refused", foreign,
+            "this is harmless if two fleets share a network; your own clients need an identity of this fleet",
+        ),
         (
             "missing_certificates", "clients connected without TLS or a certificate", missing,
             "give such a client --cafile, --cert and --key from an identity folder; a browser needs https://",

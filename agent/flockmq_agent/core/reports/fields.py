@@ -304,6 +304,8 @@ class DiscoveryStatus(msgspec.Struct, frozen=True):
     malformed: int = 0
     last_malformed: str = ""
     passed_over: int = 0
+    of_other_fleet: str = ""
+    """A device that announces the same site, but belongs to another fleet."""
     no_room: int = 0
     seeds: dict[str, str] = {}
     is_alone_on_ipv6: bool = False

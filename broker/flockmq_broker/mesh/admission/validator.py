@@ -116,7 +116,9 @@ class BundleValidator:
         if fault.is_of_other_key and self._is_key_changing(now_ns):
             return fault
         # Neighbours keep offering what a replaced board has left behind, and nobody can remedy that.
-        if not fault.is_revoked or _is_made_by(peer, header):
+        # A MAC is refused by its origin's name, also for a successor that has just linked with a valid certificate.
+        is_successor = peer.exchange.is_direct and not authenticator.is_revoked(header)
+        if not fault.is_revoked or (_is_made_by(peer, header) and not is_successor):
             self.refused_tags[fault.reason] += 1
         return fault
 
@@ -207,7 +209,8 @@ class BundleValidator:
     ) -> list[Message]:
         """Return the messages of an authentic bundle that its origin may publish, and count the others.
 
-        The neighbour is blamed only if it is the origin itself and has signed the bundle.
+        The neighbour is blamed only if it is the origin itself and has signed the bundle. A document of a revoked
+        operator is dropped without blame, since its origin has published it in good faith.
 
         Raises:
             InvalidFrameError: A message belongs on a signed lane; the neighbour should have noticed.
@@ -221,8 +224,15 @@ class BundleValidator:
             raise InvalidFrameError(
                 f"bundle of {origin}: {result.misplaced!r} must be on a signed lane"
             )
-        topic = result.refused[0].topic
-        self.count_refused(origin, topic, len(result.refused))
+        forbidden = [
+            message.topic
+            for message in result.refused
+            if not authenticator.is_withdrawn(message.topic, message.payload, message.rank)
+        ]
+        if not forbidden:
+            return result.allowed
+        topic = forbidden[0]
+        self.count_refused(origin, topic, len(forbidden))
         if origin == peer.name and self.requires_signature(header.lane):
             state.report_bad_frame(peer, f"it may not publish on {topic!r}", now_ns)
         return result.allowed
@@ -235,12 +245,12 @@ class BundleValidator:
         return result.allowed
 
     def may_publish(self, origin: str, topic: str, payload: bytes, rank: int) -> bool:
-        """Return whether a device may set this retained value; count it if not."""
-        if self._authenticator is None or self._authenticator.may_publish(
-            origin, topic, payload, rank
-        ):
+        """Return whether a device may set this retained value; if not, count it unless it was withdrawn."""
+        authenticator = self._authenticator
+        if authenticator is None or authenticator.may_publish(origin, topic, payload, rank):
             return True
-        self.count_refused(origin, topic)
+        if not authenticator.is_withdrawn(topic, payload, rank):
+            self.count_refused(origin, topic)
         return False
 
     def is_deleted(self, topic: str, entry: RetainedEntry) -> bool:

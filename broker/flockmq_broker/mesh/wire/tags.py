@@ -90,6 +90,10 @@ class Authenticator(Protocol):
         """Return whether a device may set this retained value. The result is the same on every device."""
         ...
 
+    def is_withdrawn(self, topic: str, payload: bytes, rank: int) -> bool:
+        """Return whether `may_publish` refuses a value only because the operator who signed it has been revoked."""
+        ...
+
     @property
     def policy(self) -> object:
         """Return an object that is replaced when `may_publish` may give new results, such as after a revocation."""

@@ -117,6 +117,12 @@ def self_signed(fleet: str, key: Key, now_ms: int, life: timedelta) -> x509.Cert
     )
 
 
+def authority_id(pem: bytes) -> str:
+    """Return a short digest of an authority's key. It tells fleets of the same name apart, and outlasts a renewal."""
+    key = x509.load_pem_x509_certificate(pem).public_key()
+    return x509.SubjectKeyIdentifier.from_public_key(key).digest[:4].hex()
+
+
 def is_renewed_authority(pem: bytes, known_pem: bytes) -> bool:
     """Return whether `pem` is a later certificate of the authority in `known_pem`.
 

@@ -26,6 +26,12 @@ _NO_TLS: Final = "it does not use TLS"
 _NONE_SENT: Final = "it sent no certificate"
 WITHOUT_CERTIFICATE: Final = (_NO_TLS, _NONE_SENT)
 """Beginnings of the explanations for clients that showed no certificate at all, as when an option was forgotten."""
+_OWN_AUTHORITY_UNKNOWN: Final = (
+    "it does not trust the authority of this device's certificate; does it belong to another fleet?"
+)
+_OTHER_AUTHORITY: Final = "its certificate is not signed by this fleet's authority"
+OF_OTHER_FLEET: Final = frozenset({_OWN_AUTHORITY_UNKNOWN, _OTHER_AUTHORITY})
+"""Explanations of handshakes between two fleets."""
 _NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which Python has no name."""
 _CIPHERS_1_2: Final = "ECDHE+ECDSA+AESGCM:ECDHE+ECDSA+CHACHA20"
@@ -36,9 +42,9 @@ _ROUNDS_MAX: Final = 10
 _REASONS: Final = {
     "CERTIFICATE_REQUIRED": "it requires a certificate, and this device sent none",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": _NONE_SENT,
-    "UNKNOWN_CA": "it does not trust the authority of this device's certificate; does it belong to another fleet?",
+    "UNKNOWN_CA": _OWN_AUTHORITY_UNKNOWN,
     "MISMATCH,_CERTIFICATE": "its certificate is for another name or address",
-    "CERTIFICATE_VERIFY_FAILED": "its certificate is not signed by this fleet's authority",
+    "CERTIFICATE_VERIFY_FAILED": _OTHER_AUTHORITY,
     "WRONG_VERSION_NUMBER": f"{_NO_TLS}; {PORTS_MIXED_UP_HINT}",
     "HTTP_REQUEST": _NO_TLS,
     "RECORD_LAYER_FAILURE": f"{_NO_TLS}; {PORTS_MIXED_UP_HINT}",

@@ -41,6 +41,7 @@ from flockmq_broker.mesh.wire.tags import CONTROL_LANES, TagFault
 from flockmq_broker.security.acl.permissions import (
     OriginPermissions,
     is_control_topic,
+    needs_signature,
     refutable_status,
 )
 from flockmq_broker.security.identity.certificates import SIGNATURE, public_key_of, read_key
@@ -278,6 +279,10 @@ class BundleAuthenticator:
     def may_publish(self, origin: str, topic: str, payload: bytes, rank: int) -> bool:
         """Return whether a device may set this retained value."""
         return self._permissions.may_publish(origin, topic, payload, rank)
+
+    def is_withdrawn(self, topic: str, payload: bytes, rank: int) -> bool:
+        """Return whether `may_publish` refuses a value only because the operator who signed it has been revoked."""
+        return needs_signature(topic) and self.models.is_withdrawn(topic, payload, rank)
 
     @property
     def policy(self) -> object:

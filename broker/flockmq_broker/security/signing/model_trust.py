@@ -159,6 +159,15 @@ class ModelTrust:
                 self._refused[topic][error.reason] += 1
             return False
 
+    def is_withdrawn(self, topic: str, payload: bytes, rank: int) -> bool:
+        """Return whether `accepts` refuses a value only because its operator has been revoked."""
+        result = self._check(topic, payload)
+        return (
+            isinstance(result, ManifestSignature)
+            and result.head.counter == rank
+            and self.is_revoked(result.serial)
+        )
+
     def _check(self, topic: str, payload: bytes) -> ManifestSignature | ManifestSignatureError:
         """Verify a manifest, or return the cached result. Revocations are not checked."""
         key = (topic, sha256(payload).digest())

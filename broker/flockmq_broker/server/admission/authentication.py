@@ -5,7 +5,7 @@ Decides, in this order:
 1. With TLS, the certificate identifies the client (`flockmq_broker/security/trust.py`).
 2. If there are local users, a user name must come with its password (`password_logins.py`). A plain client
    without a name is refused unless the configuration gives it rights. A client with both a certificate and a password
-   may do only what both allow.
+   may do only what both allow. The certificate of a relay does not replace its client's password.
 3. If the fleet has identities, links must use TLS. Otherwise a link is accepted only where an anonymous client may act
    as a program of the device.
 4. The ACL in the users file limits the topics of users, and of plain clients without a name. A plain link carries all
@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.base.errors import NotAdmitted
 from flockmq_broker.mqtt.client_packets import REFUSED_NOT_AUTHORIZED, REFUSED_UNAVAILABLE, Connect
 from flockmq_broker.security.identity.tls import is_for_links
+from flockmq_broker.security.trust import RELAY_ALPN
 from flockmq_broker.security.users.users_file import ANYBODY, Anonymous, User
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
 from flockmq_broker.server.admission.password_logins import ClientRefusedError, PasswordLogins
@@ -96,11 +97,14 @@ class ClientAuthenticator:
     ) -> AdmittedClient:
         """Like `admit`, for a client whose certificate of the fleet was accepted already, or that has none."""
         address = peer_address(transport)
-        user = await self._user(connect, holder, address)
+        tls = transport.get_extra_info("ssl_object")
+        is_relayed = tls is not None and tls.selected_alpn_protocol() == RELAY_ALPN
+        own_holder = None if is_relayed else holder
+        user = await self._user(connect, own_holder, address)
         client = self.restrict(AdmittedClient(holder, user, client_id=connect.client_id))
         if client.access is not None and claimed_device(client.client_id) is not None:
             raise self.refuse(_LINK_WITHOUT_RULE, address)
-        if holder is not None or self._plugins is None:
+        if own_holder is not None or self._plugins is None:
             return client
         return await self._ask_plugins(self._plugins, connect, transport, client, address)
 

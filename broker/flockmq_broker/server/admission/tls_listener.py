@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.security.trust import KEYS_ALPN
+from flockmq_broker.security.trust import KEYS_ALPN, RELAY_ALPN
 from flockmq_broker.server.admission.handshake_queue import HandshakeQueue
 from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
 from flockmq_broker.server.transport.deadlines import Deadline
@@ -109,7 +109,7 @@ class TlsListener:
     def serve_keys(self, make_protocol: Callable[[], asyncio.Protocol]) -> None:
         """Give the connections that ask for the keys of datagrams another protocol."""
         self._named[KEYS_ALPN] = make_protocol
-        self._context.set_alpn_protocols([KEYS_ALPN])
+        self._context.set_alpn_protocols([KEYS_ALPN, RELAY_ALPN])
 
     def close(self) -> None:
         """Stop accepting connections, and drop those without a complete handshake. Idempotent."""

@@ -1,9 +1,10 @@
 """Finds devices of the same site by mDNS, and announces this device.
 
-Each device announces itself as a service of type SERVICE_TYPE, with its site, id, protocol, incarnation and medium
-beside the address, and listens for other announcements. It uses only the interfaces that its broker listens on, and
-IPv4 only: a broker on loopback is announced on loopback. Each interface gets only its own addresses. Other sites and
-this device itself are skipped, and malformed announcements are counted. The address book limits the devices kept.
+Each device announces itself as a service of type SERVICE_TYPE, with its site, id, fleet, protocol, incarnation and
+medium beside the address, and listens for other announcements. It uses only the interfaces that its broker listens on,
+and IPv4 only: a broker on loopback is announced on loopback. Each interface gets only its own addresses. Other sites,
+other fleets and this device itself are skipped, and malformed announcements are counted. The address book limits the
+devices kept.
 Over the same sockets, `repeated_query.py` keeps asking for devices that come into range, and `client_names.py`
 announces the device to MQTT clients.
 
@@ -84,6 +85,8 @@ class OwnService(NamedTuple):
     host: str
     """Address that its broker listens on."""
     port: int
+    fleet: str = ""
+    """The id of the fleet's authority; empty for a device without an identity."""
 
 
 class Mdns:
@@ -127,6 +130,8 @@ class Mdns:
         self.client_names = clients and ClientNames(service.device, clients, self._site_addresses)
         self.problem = ""
         """Why no device can be found, or what is wrong with an announcement; empty if all is well."""
+        self.of_other_fleet = ""
+        """The last device that has announced this site's name for another fleet."""
         self.malformed = 0
         self.last_malformed = ""
         self.skipped = 0
@@ -227,8 +232,8 @@ class Mdns:
             await (await zeroconf.async_update_service(self._describe(name)))
 
     def _describe(self, name: str) -> AsyncServiceInfo:
-        device, site, incarnation, _, port = self._service
-        key = blake2b(f"{site}/{device}/{port}".encode(), digest_size=8).hexdigest()
+        device, site, incarnation, _, port, fleet = self._service
+        key = blake2b(f"{fleet}{site}/{device}/{port}".encode(), digest_size=8).hexdigest()
         return AsyncServiceInfo(
             SERVICE_TYPE,
             name,
@@ -238,6 +243,7 @@ class Mdns:
             properties={
                 "device": device,
                 "site": site,
+                "fleet": fleet,
                 "protocol": str(PROTOCOL),
                 "incarnation": str(incarnation),
                 "medium": MEDIUM_NAMES.get(self._medium, ""),
@@ -246,9 +252,11 @@ class Mdns:
         )
 
     async def _announce(self, zeroconf: AsyncZeroconf) -> AsyncServiceInfo:
-        device, site, *_ = self._service
+        device, site, *_, fleet = self._service
         self._has_new_medium.clear()
-        info = self._describe(f"{f'{device} at {site}'[:LABEL_BYTES_MAX]}.{SERVICE_TYPE}")
+        suffix = fleet and f" ({fleet})"
+        label = f"{device} at {site}"[: LABEL_BYTES_MAX - len(suffix)] + suffix
+        info = self._describe(f"{label}.{SERVICE_TYPE}")
         try:
             await zeroconf.async_register_service(info)
         except NonUniqueNameException:
@@ -307,6 +315,10 @@ class Mdns:
             self.last_malformed = f"{info.name}: {error}"
             return
         if neighbour is None:
+            return
+        # Only for 0.15.0: a device that announces no fleet may belong to this one.
+        if (info.decoded_properties.get("fleet") or self._service.fleet) != self._service.fleet:
+            self.of_other_fleet = neighbour.name
             return
         if len(self._names) < INSTANCES_MAX:
             self._names[info.name] = neighbour.name

@@ -191,6 +191,7 @@ class Neighbourhood:
                 "malformed": mdns.malformed if mdns else 0,
                 "last_malformed": mdns.last_malformed if mdns else "",
                 "passed_over": mdns.skipped if mdns else 0,
+                "of_other_fleet": mdns.of_other_fleet if mdns else "",
                 "no_room": self._book.refused + self._book.evicted,
                 "seeds": {f"{host}:{port}": state for (host, port), state in self._seeds.items()},
                 "is_alone_on_ipv6": self._is_alone_on_ipv6,
@@ -360,8 +361,9 @@ class Neighbourhood:
         from flockmq_broker.services.discovery.mdns import Mdns, OwnService  # noqa: PLC0415 - zeroconf takes 5 MB, and few devices need it
 
         node, settings, clients = self._node, self._settings, None
+        fleet = "" if self._trust is None else self._trust.authority_id
         service = OwnService(
-            node.device, settings.site, node.incarnation, self._host, node.link_port
+            node.device, settings.site, node.incarnation, self._host, node.link_port, fleet
         )
         if settings.clients_host:
             tls_port = None if self._trust is None else node.link_port

@@ -6,6 +6,7 @@ import pytest
 
 from flockmq_agent.core.problems.device_problems import DeviceProblems
 from flockmq_agent.world.reducer import World
+from flockmq_broker.security.identity.tls import OF_OTHER_FLEET
 from tests.agent.world.world_inputs import SITE, S, status
 
 REPORT = {"device": "a", "incarnation": 1, "uptime_s": 1.0}
@@ -50,3 +51,18 @@ def test_remedy_names_the_files_that_the_user_edits(has_swarm_folder, files):
     )
     remedies = [problem.do for problem in lasting(problems, dial_failures={"b": "refused"})]
     assert f"start it, or correct its address in {files}" in remedies
+
+
+@pytest.mark.parametrize("reason", sorted(OF_OTHER_FLEET))
+def test_device_of_another_fleet_is_neither_missed_nor_to_be_enrolled(reason):
+    problems = DeviceProblems(World(SITE, "a"), count(0, 60 * S).__next__)
+    report = {"known": {"b": {"from": "mdns"}}, "dial_failures": {"b": reason}}
+    assert lasting(problems, **report) == ()
+    (note,) = lasting(problems, identity={"refused": {reason: 3}}, **report)
+    assert (note.kind, "enrol" in note.do) == ("other_fleet", False)
+
+
+def test_device_that_finds_only_another_fleet_says_so():
+    problems = DeviceProblems(World(SITE, "a"), count(0, 60 * S).__next__)
+    (note,) = lasting(problems, discovery={"of_other_fleet": "b"})
+    assert "b has the same site name, but belongs to another fleet" in note.why

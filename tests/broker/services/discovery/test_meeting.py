@@ -31,19 +31,19 @@ class Swarm(Air):
         for name in list(self._tasks):
             await self.stop(name)
 
-    def start(self, names, site="field", port=1):
+    def start(self, names, site="field", port=1, fleet=""):
         for name in names:
             DEVICE.set(name)
-            self._tasks[name] = asyncio.create_task(self._run(name, site, port))
+            self._tasks[name] = asyncio.create_task(self._run(name, site, port, fleet))
 
     async def stop(self, name):
         self._tasks[name].cancel()
         await asyncio.wait([self._tasks.pop(name)])
 
-    async def _run(self, name, site, port):
+    async def _run(self, name, site, port, fleet):
         found = self.found[name]
         await Mdns(
-            OwnService(name, site, 1, "127.0.0.1", port),
+            OwnService(name.lower(), site, 1, "127.0.0.1", port, fleet),
             lambda other: found.update({other.name: other.port}),
             lambda other: found.pop(other, None),
             is_on_mesh=lambda other: self.can_link and other in found and self.reaches(name, other),
@@ -129,3 +129,14 @@ async def test_devices_that_cannot_link_do_not_answer_every_query(swarm):
         await asyncio.sleep(30)
         await swarm.listen(100)
         assert 4 <= len(swarm.answers) <= 4 * 6
+
+
+async def test_two_fleets_with_the_same_names_ignore_each_other(swarm, caplog):
+    async with swarm:
+        swarm.start("ab", port=1, fleet="0000aaaa")
+        await asyncio.sleep(5)
+        swarm.start("AB", port=2, fleet="0000bbbb")
+        swarm.start("c", port=3)  # an earlier release, which may belong to either
+        await asyncio.sleep(10)
+        assert (swarm.found["a"], swarm.found["A"]) == ({"b": 1, "c": 3}, {"b": 2, "c": 3})
+    assert "rename one" not in caplog.text
