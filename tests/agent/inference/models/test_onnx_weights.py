@@ -1,5 +1,11 @@
 """ONNX models with weights in separate files, as PyTorch writes them."""
 
+import os
+import re
+import shlex
+import subprocess
+import sys
+
 import numpy as np
 import pytest
 
@@ -38,6 +44,7 @@ def split(**weights):
 @pytest.fixture
 def path(tmp_path):
     (tmp_path / "model.onnx.data").write_bytes(b"else" + WEIGHTS.tobytes() + BIAS.tobytes())
+    (tmp_path / "model.onnx").write_bytes(split())
     return tmp_path / "model.onnx"
 
 
@@ -94,3 +101,28 @@ def test_size_of_weights_is_limited(path):
     embed_weights(path, split(), WEIGHTS.nbytes + BIAS.nbytes + 4)
     with pytest.raises(ModelUnusable, match="larger than 48 bytes"):
         embed_weights(path, split(), WEIGHTS.nbytes)
+
+
+@pytest.mark.parametrize("name", ["drive-3.onnx", "mod.onnx", "model.2.onnx"])
+def test_renamed_model_is_refused_since_a_later_export_may_have_replaced_its_weights(path, name):
+    with pytest.raises(ModelUnusable, match=r"not named after it.*external_data=False"):
+        embed_weights(path.rename(path.with_name(name)), split())
+
+
+@pytest.mark.parametrize("later_s", [-600, 600])
+def test_weights_of_another_time_are_refused(path, later_s):
+    os.utime(path, (0, path.stat().st_mtime + later_s))
+    with pytest.raises(ModelUnusable, match="written at another time"):
+        embed_weights(path, split())
+
+
+@pytest.mark.slow
+def test_command_in_the_refusal_merges_the_files(path):
+    pytest.importorskip("onnx")
+    path = path.rename(path.with_name("my drive.onnx"))
+    with pytest.raises(ModelUnusable) as refusal:
+        embed_weights(path, split())
+    (command,) = re.findall("`python (.*)`", str(refusal.value))
+    subprocess.run([sys.executable, *shlex.split(command)], check=True)
+    whole, files = embed_weights(path, path.read_bytes())
+    assert (WEIGHTS.tobytes() in whole, files) == (True, set())

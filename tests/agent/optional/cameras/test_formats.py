@@ -317,6 +317,8 @@ async def test_weights_beside_the_file_are_found(camera_model, tmp_path):
 
     made = onnx.load_model_from_string(yolo())
     path = tmp_path / "external.onnx"
-    onnx.save_model(made, path, save_as_external_data=True, size_threshold=0, location="w.data")
+    onnx.save_model(
+        made, path, save_as_external_data=True, size_threshold=0, location="external.data"
+    )
     detector = camera_model(b"", "yolo", model=str(path))
     assert len(await look(detector, np.zeros((80, 160, 3), np.uint8))) == len(THINGS)

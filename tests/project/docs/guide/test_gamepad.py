@@ -52,14 +52,14 @@ def test_resting_stick_keeps_its_newest_position_without_blocking(device, gamepa
     device.send(*((AXIS, 0, value) for value in range(1000)))
     device.send((AXIS, 0, -32767), (AXIS, 1, -16384), (AXIS, 2, 32767), (BUTTON, 1, 1))
     for _ in range(3):
-        assert gamepad.stick() == pytest.approx([-1, 0.5], abs=0.001)
+        assert gamepad.stick() == pytest.approx([-1, 0.25], abs=0.001)
 
 
 def test_drifting_stick_does_not_move_the_car(device, gamepad):
     device.send((AXIS, 0, 2500), (AXIS, 1, -2500))
     assert gamepad.stick() == STOP
     device.send((AXIS, 0, -4000), (AXIS, 1, -4000))
-    assert gamepad.stick() == pytest.approx([-0.12, 0.12], abs=0.01)
+    assert gamepad.stick() == pytest.approx([-0.12, 0.06], abs=0.01)
 
 
 def test_button_hands_over_while_it_is_held(device, gamepad):
@@ -85,7 +85,7 @@ def test_axis_or_button_that_nobody_has_touched_does_not_move_the_car(device, ga
         device.send((AXIS, 0, 32767))
         assert gamepad.stick() == [1, 0]
         device.send((kind & ~INITIAL, number, value))
-        assert gamepad.stick() in ([1, 1], None)
+        assert gamepad.stick() in ([1, 0.5], None)
         device.unplug()
         gamepad.stick()
         device.plug_in()
@@ -128,3 +128,13 @@ def test_file_that_is_not_a_gamepad_stops_the_car(device, gamepad, capsys):
     device.path.write_text("0.5 0.3 0")
     assert gamepad.stick() == STOP
     assert "is not a gamepad" in capsys.readouterr().out
+
+
+def test_name_of_the_device_is_printed_once(device, gamepad, monkeypatch, capsys):
+    def ioctl(_, request, buffer):
+        assert (request, len(buffer)) == (0x80806A13, 128)  # JSIOCGNAME(128) of linux/joystick.h
+        return b"Some Mouse".ljust(128, b"\0")
+
+    monkeypatch.setattr("fcntl.ioctl", ioctl)
+    assert [gamepad.stick(), gamepad.stick()] == [STOP, STOP]
+    assert capsys.readouterr().out == f"the gamepad is Some Mouse at {device.path}\n"

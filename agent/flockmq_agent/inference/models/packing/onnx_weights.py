@@ -3,12 +3,16 @@
 PyTorch writes weights to `model.onnx.data` by default. A version has one file for each kind of runtime, and devices
 load it from memory, where a second file cannot be found.
 
+Nothing in the two files shows that they are from one export, and a later export overwrites the weights of a model that
+was renamed. So weights are accepted only if their file is named after the model, and was written together with it.
+
 This reads only the parts of the format (protobuf) that lead to tensors. A damaged file is left unchanged; the runtime
 reports what is wrong with it.
 """
 
 from __future__ import annotations
 
+import shlex
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Final
 
@@ -33,6 +37,8 @@ RAW_DATA, EXTERNAL_DATA, DATA_LOCATION = 9, 13, 14
 """Fields of a tensor."""
 EXTERNAL: Final = 1
 """Value of `data_location` for weights in another file."""
+TOGETHER_S: Final = 60.0
+"""The time within which one export or one copy writes both files. An estimate."""
 
 
 def embed_weights(
@@ -47,7 +53,8 @@ def embed_weights(
 
     Raises:
         ModelMissing: A weights file is missing.
-        ModelUnusable: A weights file lacks some weights or is in another folder, or the total is too large.
+        ModelUnusable: A weights file lacks some weights, is in another folder or may be from another export, or the
+            total is too large.
     """
     weights = _Weights(model, bytes_max)
     try:
@@ -94,6 +101,7 @@ class _Weights:
         try:
             with path.open("rb") as file:
                 data = file.read(self._bytes_max + 1)
+            apart_s = abs(path.stat().st_mtime - self._model.stat().st_mtime)
         except OSError as error:
             raise ModelMissing(
                 f"{self._model} has its weights in {path}, which cannot be read: {error.strerror}; put that file "
@@ -101,7 +109,24 @@ class _Weights:
             ) from None
         if len(data) > self._bytes_max:
             raise _too_large(self._model, self._bytes_max)
+        if self._model.name not in {
+            path.stem,
+            path.name.removesuffix("_data"),
+            f"{path.stem}.onnx",
+        }:
+            raise _of_unknown_export(self._model, path, "is not named after it")
+        if apart_s > TOGETHER_S:
+            raise _of_unknown_export(self._model, path, "was written at another time")
         return data
+
+
+def _of_unknown_export(model: Path, weights: Path, why: str) -> ModelUnusable:
+    merge = "python -c 'import onnx, sys; onnx.save(onnx.load(sys.argv[1]), sys.argv[1])'"
+    return ModelUnusable(
+        f"{model} takes its weights from {weights.name}, which {why} and may be from another export; export the model "
+        "as one file (in PyTorch, with external_data=False), or, if you are sure that they belong together, run "
+        f"`{merge} {shlex.quote(str(model))}`"
+    )
 
 
 def _too_large(model: Path, bytes_max: int) -> ModelUnusable:
