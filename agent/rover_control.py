@@ -4,7 +4,7 @@ flockmq supplies this module to agents on your machine, in Compose and on boards
 rover_control.py, that file is used instead.
 
 The module imports only the standard library, because the rest of flockmq is not installed in an agent's container.
-Agents from earlier releases use it too, so its names and arguments must not change.
+Agents from the last release use it too, so its names and arguments must not change.
 """
 
 from __future__ import annotations
@@ -104,19 +104,18 @@ class Control:
         self._reads_change, self._may_read = threading.Condition(), True
         self._checked_at_s = time.monotonic()
 
-    def drive(self, *command: Any, speed_mps: Any = None) -> None:
+    def drive(self, *command: Any) -> None:
         """Send a command to the motors. It replaces any earlier command that is still waiting.
 
         If the agent has a joystick, the command is ignored unless the joystick has handed over.
 
         Args:
             command: Any values, such as a speed, or steering and throttle. They are passed to the rover's `drive`.
-            speed_mps: The command as a keyword argument, for agents written for release 0.13.0.
         """
         if self._awaits_joystick:
             self._warn("the model does not drive until the joystick hands over")
         elif not self._is_steered:
-            self._ask_for(_Command(command or (speed_mps,), at_s=time.monotonic()))
+            self._ask_for(_Command(command, at_s=time.monotonic()))
 
     def steer(self, stick: Any) -> None:
         """Send a joystick command to the motors. It overrides `drive`, and works even if the model's camera has failed.

@@ -65,7 +65,7 @@ publish them."""
 _PUBLIC_NAMES: Final = frozenset(
     ("device", "dial", "link_port", "linked", "messages", "port", "publish", "retained_value", "start", "stop")
 )  # fmt: skip
-"""The attributes that `dir()` lists for programs. The others are internal, but work as in earlier releases."""
+"""The attributes that `dir()` lists for programs. The others are internal."""
 
 if TYPE_CHECKING:
 
@@ -276,8 +276,6 @@ class Node(_Base, Startable):
         qos: QoS = 0,
         retain: bool = False,
         timeout: float = CALL_DEADLINE_MS / 1000,
-        retained: bool = False,
-        deadline_ms: int | None = None,
     ) -> int:
         """Publish a message, and return once it is stored.
 
@@ -292,8 +290,6 @@ class Node(_Base, Startable):
             qos: 0, 1 or 2. flockmq's own topics always use their fixed QoS.
             retain: Whether later subscribers also receive the message.
             timeout: Seconds to keep trying to deliver a call.
-            retained: An alias of `retain`, for compatibility with earlier releases.
-            deadline_ms: `timeout` in milliseconds, for compatibility with earlier releases.
 
         Returns:
             The message's hybrid logical clock.
@@ -315,8 +311,8 @@ class Node(_Base, Startable):
             topic,
             payload,
             qos=qos,
-            retained=retain or retained,
-            deadline_ms=timeout_ms(timeout) if deadline_ms is None else deadline_ms,
+            retained=retain,
+            deadline_ms=timeout_ms(timeout),
         )
 
     def messages(self, topic_filter: str, *, session: str = "") -> MessageStream:

@@ -87,9 +87,6 @@ class Device(Startable):
         observer: Receives the device's events, for fault injection and measurements.
         sensor: A sensor provided by this program, in addition to the sensors that `config` lists.
 
-    Attributes:
-        node: The device's broker and links. Meant for flockmq itself and for programs written for earlier releases.
-
     Raises:
         AgentError: The configured sensor, features or models cannot be used.
         FlockmqError: The state folder, the device's identity, its users file or a hub's key cannot be used.
@@ -405,7 +402,6 @@ class Device(Startable):
         values: ArrayLike,
         *,
         timeout: float = 1.0,
-        deadline_ms: float | None = None,
     ) -> Answered:
         """Run a shared model on whichever device is expected to answer soonest.
 
@@ -413,7 +409,6 @@ class Device(Startable):
             model: The name of a model that this device or another one shares.
             values: The model's input.
             timeout: Seconds to wait for the answer. Right after the start, allow 10: other devices are not known yet.
-            deadline_ms: `timeout` in milliseconds, for compatibility with earlier releases.
 
         Returns:
             The model's `output`, an array, and the `device` that ran the model.
@@ -424,8 +419,7 @@ class Device(Startable):
         shared = self._parts.find(HasFleetModels)
         if shared is None:
             raise ConfigError(f"to use {model} of other devices, add [ask] to device.toml")
-        allowed_ms = timeout_ms(timeout) if deadline_ms is None else deadline_ms
-        return await shared.fleet_models.infer(model, values, deadline_ms=allowed_ms)
+        return await shared.fleet_models.infer(model, values, deadline_ms=timeout_ms(timeout))
 
     async def teach(self, label: str, *, seconds: float = 5.0, by: str = "") -> int:
         """Label the readings of the last few seconds. The device recognises the label from the next reading on.

@@ -21,6 +21,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 import numpy as np
+from msgspec import to_builtins
 
 from bench.common.figures import percentile
 from bench.common.progress import in_parts
@@ -118,8 +119,11 @@ def _errors(junction: str, traces: dict[str, list[JunctionReading]]) -> Errors:
     given = np.zeros(INPUT_SHAPE, np.float32)
     for at, own in enumerate(traces[junction]):
         now_ns = time.monotonic_ns()
-        heard = {(name, SENSOR_NAME): Heard(each[at], now_ns, 0) for name, each in traces.items()}
-        world: Any = SimpleNamespace(readings=heard)
+        heard = {
+            (name, SENSOR_NAME): Heard(to_builtins(each[at]), now_ns, 0)
+            for name, each in traces.items()
+        }
+        world: Any = SimpleNamespace(all_readings=heard)
         features.note(Observation(now_ns, own, ()), world)
         features.fill(given)
         for name, backend in backends.items():

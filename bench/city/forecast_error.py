@@ -12,6 +12,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
+from msgspec import to_builtins
 
 from bench.city.junction import traces
 from flockmq_agent.contract.payloads.junction import JunctionReading
@@ -63,9 +64,9 @@ def forecast_error(late_ms: Sequence[float], seconds: int, seed: int) -> float:
             for name in names:
                 came_ms = offsets_ms[name] + random.choice(late_ms)
                 newest = at if came_ms <= offsets_ms[junction] else at - 1
-                heard[name, SENSOR_NAME] = Heard(readings[name][newest], now_ns, 0)
+                heard[name, SENSOR_NAME] = Heard(to_builtins(readings[name][newest]), now_ns, 0)
             own = readings[junction][at]
-            world: Any = SimpleNamespace(readings=heard)
+            world: Any = SimpleNamespace(all_readings=heard)
             features.note(Observation(now_ns, own, ()), world)
             features.fill(given)
             judged = judge.came(own.tick_s, own.standing)

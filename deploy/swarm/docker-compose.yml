@@ -60,14 +60,14 @@ services:
   agent-4: {<<: *agent, command: [r4]}
   agent-5: {<<: *agent, command: [r5]}
 
-  # Copies rover_control.py from the device image for the agents. If that release does not include it, the previous copy is kept.
+  # Copies rover_control.py from the device image for the agents.
   supply:
     <<: *container
     user: root
     network_mode: none
     volumes: ["supplied:/supplied"]
     entrypoint: [sh, -c]
-    command: ["install -C -m 644 /opt/flockmq/lib/*/site-packages/rover_control.py /supplied || ls /supplied/*.py"]
+    command: ["install -C -m 644 /opt/flockmq/lib/*/site-packages/rover_control.py /supplied"]
     healthcheck: {disable: true}
     restart: "no"
 

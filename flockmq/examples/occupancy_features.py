@@ -29,9 +29,9 @@ class OccupancyFeatures:
         """Compute the features from an observation and the world at that moment."""
         own = sum(observation.reading.standing) / PLACES
         heard = [
-            sum(reading.message.standing) / PLACES
-            for (device, _), reading in world.readings.items()
-            if device != world.device
+            sum(reading.message["standing"]) / PLACES
+            for (device, _), reading in world.all_readings.items()
+            if device != world.device and "standing" in reading.message
         ]
         others = sum(heard) / len(heard) if heard else own
         self._values = (own, others, float(len(heard)), float(len(world.obstacles)))

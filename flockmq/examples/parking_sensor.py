@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 from flockmq import Observation, Sighting
-from flockmq_agent.contract.messages import Reading
+from flockmq_agent.contract.messages import JunctionReading
 
 PLACES = 16
 
@@ -40,8 +40,8 @@ class ParkingSensor:
             tick += 1
             await asyncio.sleep(self._period_s)
 
-    def _reading(self, tick: int) -> Reading:
-        return Reading(
+    def _reading(self, tick: int) -> JunctionReading:
+        return JunctionReading(
             tick_s=float(tick),
             phase=0,
             standing=tuple(self._taken),

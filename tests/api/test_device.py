@@ -72,7 +72,6 @@ async def test_readings_print_as_dictionaries(tmp_path):
     async with flockmq.Device(settings(tmp_path), sensor=Gate()) as device:
         await first(device.changes("reading"))
         assert repr(device.readings) == "{('lot-1', 'gate'): {'open': True}}"
-        assert repr(device.world.snapshot().measurements).startswith("{('lot-1', 'gate'): Heard(")
 
 
 async def test_device_serves_mqtt_on_its_port(tmp_path):

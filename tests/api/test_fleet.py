@@ -186,7 +186,7 @@ async def test_cell_that_computes_does_not_stop_the_link(kitchen, loop):
     """Also where an event loop runs already, as in Jupyter."""
 
     with connect(kitchen) as fleet:
-        loop.run(kitchen.publish("door", "open", retained=True))
+        loop.run(kitchen.publish("door", "open", retain=True))
         give_up_s = time.monotonic() + DEADLINE_S
         while time.monotonic() < give_up_s:
             if fleet._member.node.retained_value("door"):

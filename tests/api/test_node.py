@@ -46,7 +46,7 @@ async def test_slow_reader_keeps_all_retained_values(monkeypatch):
 
     async with flockmq.Node("kitchen", port=0) as node:
         for number in range(4):
-            await node.publish(f"n/{number}", str(number), retained=True)
+            await node.publish(f"n/{number}", str(number), retain=True)
         stream = node.messages("n/#")
         for number in range(4, 7):
             await node.publish("n/new", str(number))
@@ -62,7 +62,7 @@ async def test_value_published_just_before_a_stream_begins_arrives_once(topic):
         for payload in ("dim", "on"):
             node.publish_nowait(topic, payload, retained=True)
         stream = node.messages(topic)
-        await node.publish(topic, "off", retained=True)
+        await node.publish(topic, "off", retain=True)
         found = [await anext(stream) for _ in range(2)]
         assert [(each.payload, each.retained) for each in found] == [
             (b"on", True),
@@ -146,7 +146,7 @@ async def test_publish_after_the_stop_is_an_error(tmp_path, make):
 
 async def test_unused_stream_is_removed():
     async with flockmq.Node("kitchen", port=0) as node:
-        await node.publish("a", "1", retained=True)
+        await node.publish("a", "1", retain=True)
         async for message in node.messages("a"):
             assert message.retained
             break
@@ -188,7 +188,7 @@ def test_only_a_state_folder_survives_a_restart(tmp_path, monkeypatch):
     async def story(state):
         async with flockmq.Node("kitchen", port=0, state=state) as node:
             before = [message.payload for message in node._streams._retained("lamp")]
-            await node.publish("lamp", b"on", qos=1, retained=True)
+            await node.publish("lamp", b"on", qos=1, retain=True)
         return before
 
     assert asyncio.run(story(None)) == asyncio.run(story(None)) == []

@@ -6,7 +6,7 @@ import flockmq
 from tests.support.waiting import until
 
 TOPIC = "home/garden"
-WILL = flockmq.Will(TOPIC, "offline", qos=1, retained=True)
+WILL = flockmq.Will(TOPIC, "offline", qos=1, retain=True)
 
 
 def copies(node):
@@ -18,7 +18,7 @@ def copies(node):
 async def with_garden(kitchen, program):
     near = flockmq.Neighbour("kitchen", "127.0.0.1", kitchen.port)
     async with flockmq.Node("garden", port=0, neighbours=[near], will=WILL) as garden:
-        await garden.publish(TOPIC, "online", qos=1, retained=True)
+        await garden.publish(TOPIC, "online", qos=1, retain=True)
         await until(lambda: kitchen.retained_value(TOPIC) == b"online", "the value")
         await program(garden)
 

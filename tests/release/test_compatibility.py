@@ -51,7 +51,7 @@ from flockmq_broker.security.users.passwords import matches
 from flockmq_broker.security.users.users_file import read_users
 from flockmq_broker.storage.store.state_store import Store
 from sim.devices.releases import COMMITS
-from tests.support.paths import DATA
+from tests.support.paths import DATA, ROOT
 from tests.support.program import output_of
 from tests.support.releases import environment, long_except
 
@@ -67,6 +67,22 @@ def lines(name):
 
 
 # Names.
+
+REMOVED = {"NotBelieved", "Snapshot.measurements", "Snapshot.readings", "Snapshot.tasks"}
+REMOVED_PARAMETERS = {
+    "Calls.call": {"deadline_ms"},
+    "Control.drive": {"speed_mps"},
+    "Device.infer": {"deadline_ms"},
+    "Node.publish": {"deadline_ms", "retained"},
+    "Will": {"retained"},
+}
+"""What the last release had only for programs of earlier ones."""
+
+
+def test_each_removed_name_has_an_upgrade_step():
+    steps = (ROOT / "CHANGELOG.md").read_text().partition("## Unreleased")[2].partition("\n## ")[0]
+    parameters = set().union(*REMOVED_PARAMETERS.values())
+    assert not [each for each in REMOVED | parameters if f"`{each}" not in steps]
 
 
 def found(name):
@@ -99,6 +115,11 @@ def test_names_and_parameters_of_the_release_still_work():
     broken = []
     for line in lines("names.txt"):
         name, called, parameters = re.fullmatch(r"([\w.]+)(\((.*)\))?", line).groups()
+        short = name.partition(".")[2]
+        if short in REMOVED:
+            continue
+        removed = REMOVED_PARAMETERS.get(short, ())
+        kept = [each for each in (parameters or "").split() if each.strip("*=") not in removed]
         try:
             here = found(name)
         except AttributeError:
@@ -108,7 +129,7 @@ def test_names_and_parameters_of_the_release_still_work():
         method = inspect.isclass(owner) and inspect.isfunction(
             inspect.getattr_static(owner, name.rpartition(".")[2])
         )
-        if called and not takes(here, parameters.split(), method=method):
+        if called and not takes(here, kept, method=method):
             broken.append(f"{line}: now takes {inspect.signature(here)}")
     assert not broken, "\n".join(broken)
 

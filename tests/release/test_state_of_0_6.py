@@ -14,7 +14,7 @@ import pytest
 import flockmq
 from bench.common.archives import unpack
 from flockmq.testing import until
-from flockmq_broker.api.errors import NotBelieved
+from flockmq_broker.api.errors import PublishForbidden
 from tests.support.paths import DATA
 
 HALL = [[-8, -8], [8, -8], [8, 8], [-8, 8]]
@@ -80,7 +80,7 @@ async def test_stops_are_listed_with_their_scenes(folders):
 async def test_claim_of_an_absent_robot_still_protects_its_topic(folders):
     async with flockmq.Device(folders / "desk.toml") as desk:
         await asyncio.sleep(5)
-        with pytest.raises(NotBelieved, match="r1"):
+        with pytest.raises(PublishForbidden, match="r1"):
             await desk.publish("robots/r1/speed", "1.5")
         assert (await anext(desk.messages("robots/r1/speed"))).json() == 0
 

@@ -88,7 +88,6 @@ GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
         "ChangeKind": (),
         "ChangeStream": ("close",),
         "Snapshot": (
-            "sets",
             "alive",
             "states",
             "age_ns",

@@ -61,8 +61,6 @@ EVALUATION_CHECKS: Final = 25
 DEBT_MAX: Final = CHECKS_PER_S * FLOOD_S
 """Messages that are not checked count too, so that a lasting flood is never checked. This debt is repaid in the first
 quiet interval."""
-RESTORE_S: Final = 3.0
-"""Time after the start by which the world has the stored counters. An estimate."""
 ROUNDING_S: Final = 0.001
 """Added to each wait, since the event loop rounds timers to milliseconds and may fire them early."""
 
@@ -145,24 +143,11 @@ class RulesPart(Part):
         self._engine.restore(saved_values, off_ns, time.monotonic_ns())
         self._is_restored = True
 
-    async def _warn_of_zero(self) -> None:
-        """Name each rule that fires on a counter which nobody has written. Up to release 0.8.0, such a rule waited."""
-        await asyncio.sleep(RESTORE_S)
-        counts = self._world.snapshot().counts
-        for name, rule in self._rules.items():
-            counter = rule.path.name
-            if rule.path.kind == "count" and counter not in {"+", *counts} and rule.holds(0):
-                logger.warning(
-                    "rule %s fires while nobody has written the counter %s, which is then 0; to give it a starting "
-                    "value, publish that on local/flockmq/count/%s/set", name, counter, counter,
-                )  # fmt: skip
-
     def runs(self) -> PartTasks:
         webhooks = {f"webhook of {name}": webhook.run for name, webhook in self._webhooks.items()}
         return {
             **webhooks,
             "rules": self._keep_evaluating,
-            "unwritten counters": self._warn_of_zero,
             "state file of the rules": self._save_periodically,
         }
 

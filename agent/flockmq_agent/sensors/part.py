@@ -161,7 +161,6 @@ class SensorsPart(Part, ReadsClientTopics):
                 yield from sensor.find_problems()
         for publisher in self._sensors.values():
             yield from publisher.problems()
-        yield from self._program_readings.problems()
         if self._unplaced is not None:
             yield from self._unplaced.problems()
         why, times = self._refused_scan

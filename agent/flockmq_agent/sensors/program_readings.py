@@ -2,7 +2,7 @@
 
 Features get a sensor's observations first-hand, with their sightings, so a sensor's messages must not reach them again.
 Features that were written for a sensor would mix another program's readings into its own, so they get these only if
-`program_readings` in `[model]` asks for that. Release 0.9.0 gave them to all features, so a note names the key.
+`program_readings` in `[model]` asks for that.
 """
 
 from __future__ import annotations
@@ -12,15 +12,13 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.messages import SensorReading, decode
-from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.contract.typed_names import READING_NAME_KEY, name_behind
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.core.parts.events import ProgramReadingEvent
-from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.outcomes import Outcome
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_broker.api.topics import Delivered
@@ -45,8 +43,6 @@ class ProgramReadings:
         is_withheld: Callable[[], bool],
     ) -> None:
         self._is_withheld = is_withheld
-        self._withheld = ""
-        """The name of the last reading that was withheld."""
         self._prefix = f"flock/v1/{local_device.site}/sensor/{local_device.device}/"
         self._emit = emit
         self.sensor_clocks: deque[int] = deque(maxlen=UNDELIVERED_MAX)
@@ -61,7 +57,6 @@ class ProgramReadings:
         elif outcome is Outcome.APPLIED:
             name = message.topic.removeprefix(self._prefix)
             if self._is_withheld():
-                self._withheld = name
                 return
             decoded = decode("sensor", message.payload)
             reading = dict(decoded.values) if isinstance(decoded, SensorReading) else decoded
@@ -73,13 +68,3 @@ class ProgramReadings:
                 name = typed
             captured_ns = message.published_ns or time.monotonic_ns()
             self._emit(ProgramReadingEvent(Observation(captured_ns, reading, name=name)))
-
-    def problems(self) -> Iterator[ProblemFinding]:
-        """Yield a note if a reading was withheld."""
-        if self._withheld:
-            yield ProblemFinding(
-                "model", f"the model's features do not get the reading {self._withheld}, which a program has published",
-                "they get only the observations of this device's sensors; release 0.9.0 gave them both",
-                "write program_readings = true in [model] if they need it, and otherwise false", NOTE,
-                about="program_readings",
-            )  # fmt: skip

@@ -15,7 +15,6 @@ from flockmq_agent.contract.messages import (
     Alert,
     Hourly,
     Inference,
-    JunctionReading,
     Lesson,
     Link,
     Model,
@@ -65,8 +64,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """By name: the total over all devices."""
     hourly: Mapping[tuple[str, str], Hourly] = {}
     """By (device, name): the device's count for its last hour, with noise added."""
-    tasks: Mapping[str, frozenset[str]]
-    """The elements of each shared set, by name. This is the name of `sets` in earlier releases."""
+    sets: Mapping[str, frozenset[str]]
+    """By name: the elements of each shared set."""
     model_status: Mapping[tuple[str, str], ModelStatus]
     """By (device, name): the model version that the device runs, and the reason if that is not the newest."""
     all_readings: Mapping[tuple[str, str], Heard[Mapping[str, Any]]] = {}
@@ -79,10 +78,6 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """By (device, neighbour): the link's state and round-trip time."""
     alerts: Mapping[tuple[str, str, str], Heard[Alert]] = {}
     """By (rule, device, name): the newest alert about each value."""
-    readings: Mapping[tuple[str, str], Heard[JunctionReading]]
-    """For programs of earlier releases: the subset of `all_readings` that has the fields of a road junction."""
-    measurements: Mapping[tuple[str, str], Heard[Mapping[str, Any]]] = {}
-    """For programs of earlier releases: the subset of `all_readings` that is not in `readings`."""
     lessons: Mapping[tuple[str, str], Lesson] = {}
     """By (device, model): the labels that people have taught that device."""
 
@@ -104,11 +99,6 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     catch_up: str = CAUGHT_UP
     """Whether the device is `catching_up`, has `caught_up` with a neighbour, or is `alone`."""
-
-    @property
-    def sets(self) -> Mapping[str, frozenset[str]]:
-        """By name: the elements of each set."""
-        return self.tasks
 
     @property
     def objects(self) -> Mapping[str, FloorObject]:

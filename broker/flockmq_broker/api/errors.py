@@ -17,7 +17,6 @@ if TYPE_CHECKING:
         InvalidOperation,
         MalformedPacket,
         NotAdmitted,
-        NotBelieved,
         NotStarted,
         PluginError,
         PortInUse,

@@ -54,10 +54,6 @@ class PublishForbidden(FlockmqError):
     """No device of the fleet would accept this publish, so it is not sent."""
 
 
-NotBelieved = PublishForbidden
-"""The name of `PublishForbidden` up to release 0.11.0."""
-
-
 class InvalidOperation(PublishForbidden, ValueError):
     """An agent's operation has changed nothing, and repeating it does not help."""
 

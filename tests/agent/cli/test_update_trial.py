@@ -2,15 +2,12 @@
 
 import pytest
 
-from flockmq.testing import LocalFleet
 from flockmq_agent.cli.board.update_trial import (
     SignsOfWork,
     UpdateTrial,
-    ask_for_signs,
     signs_in,
     wait_for_signs,
 )
-from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.reports.activity import Activity, LastHeartbeat
 
 WORKING = SignsOfWork(("pump",), has_results=True)
@@ -57,16 +54,6 @@ def test_trial_waits_for_the_second_heartbeat_of_a_slow_agent():
     trial = UpdateTrial(WORKING, start_s=60, now_s=0)
     trial.what_is_missing(activity(1, timeout_s=300, pump=1))
     assert trial.deadline_s == 301
-
-
-@pytest.mark.slow
-async def test_device_without_a_record_is_asked_for_its_own_agents():
-    async with LocalFleet() as fleet:
-        for name, agent in ("a", "pump"), ("ab", "other"):
-            device = await fleet.add_device({"device": name})
-            await device.heartbeat(agent, timeout_s=600)
-        config = load({"device": "a", "broker": {"port": fleet.device("a").node.port}})
-        assert await ask_for_signs(config) == SignsOfWork(("pump",))
 
 
 @pytest.mark.virtual_time

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 from flockmq_agent.contract import messages
 from flockmq_agent.contract.limits import PAYLOAD_BYTES_MAX, REASON_CHARACTERS_MAX
 from flockmq_agent.contract.messages import (
-    Measurement,
     PayloadInvalid,
+    SensorReading,
     decode,
     encode,
     encode_reading,
@@ -67,7 +67,7 @@ VALID = {
     "resources": messages.Resources(
         cpu_percent=12.5, rss_mb=80.0, loop_lag_ms=0.2, temperature_c=None, at_ms=AT_MS
     ),
-    "sensor": messages.Reading(
+    "sensor": messages.JunctionReading(
         tick_s=7.0,
         phase=2,
         standing=(0, 1, 2, 3),
@@ -340,7 +340,7 @@ class Gas(msgspec.Struct):
 )
 def test_reading_may_have_any_fields(reading, values):
     message = decode("sensor", encode_reading(reading))
-    assert isinstance(message, Measurement)
+    assert isinstance(message, SensorReading)
     assert message.values == values
 
 

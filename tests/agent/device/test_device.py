@@ -224,11 +224,11 @@ async def test_invalid_observations_are_counted_and_the_sensor_continues(
     await device.start()
     await until(lambda: device.report().get("sensor", {}).get("state") == "failed", "the end")
     await device.node.publish("still", b"here", qos=1)
-    await until(lambda: len(device.world.snapshot().measurements) == 2, "the readings")
+    await until(lambda: len(device.world.snapshot().all_readings) == 2, "the readings")
     world, report = device.world.snapshot(), device.report()["sensor"]
     await device.stop()
-    assert world.measurements["a", "gas"].message == {"ppm": 12_000}
-    assert world.measurements["a", "battery"].message == {"charge_percent": 80}
+    assert world.all_readings["a", "gas"].message == {"ppm": 12_000}
+    assert world.all_readings["a", "battery"].message == {"charge_percent": 80}
     ((key, seen),) = world.obstacles.items()
     assert key == ("a", "row-2")
     assert (seen.event.distance_m, seen.event.x_m, seen.event.frame) == (1.0, 3.0, "map")
@@ -277,7 +277,7 @@ async def test_device_serves_although_its_sensor_blocks(tmp_path, monkeypatch, c
     sensor = SensorConfig(factory="blocking_sensor:make")
     whole = config(tmp_path, "a", speed=0)
     async with Device(msgspec.structs.replace(whole, sensor=sensor)) as device:
-        await until(lambda: device.world.snapshot().measurements, "a reading")
+        await until(lambda: device.world.snapshot().all_readings, "a reading")
         await device.node.publish("still", b"here", qos=1)
     assert caplog.text.count("a: the sensor blocked the device for") == 1
 
@@ -323,9 +323,7 @@ async def test_features_that_use_no_reading_are_reported(tmp_path, monkeypatch):
     assert worker["last_failure"] == "the features use none of this device's readings"
 
 
-ONE_APPROACH = (
-    "Reading(tick_s=tick_s, phase=0, standing=(1,), vehicles=(1,), speed_mps=(0.0,), at_ms=1)"
-)
+ONE_APPROACH = "JunctionReading(tick_s=tick_s, phase=0, standing=(1,), vehicles=(1,), speed_mps=(0.0,), at_ms=1)"
 
 
 async def test_features_that_fail_differently_each_time_do_not_fill_the_log(
@@ -405,12 +403,12 @@ async def test_sensors_and_features_of_earlier_releases_use_names_as_they_like(
         model=ModelConfig(features="other_uses:make_features"),
     )
     async with Device(whole) as device:
-        await until(lambda: device.world.snapshot().measurements, "a reading")
+        await until(lambda: device.world.snapshot().all_readings, "a reading")
 
 
 SMALL_JUNCTION = """
 import time
-from flockmq_agent.contract.messages import Reading
+from flockmq_agent.contract.messages import JunctionReading
 from flockmq_agent.core.interfaces.sensor import Observation
 
 class Sensor:

@@ -56,7 +56,7 @@ async def test_each_sensor_has_its_own_readings_and_obstacles(tmp_path):
     seen = world()
     await device.stop()
     assert {key[1] for key in seen.obstacles} == {"door-seen-1", "till-seen-1", "till-seen-2"}
-    readings = {key[1]: dict(heard.message) for key, heard in seen.measurements.items()}
+    readings = {key[1]: dict(heard.message) for key, heard in seen.all_readings.items()}
     assert readings == {
         "door": {"persons": 1},
         "door-light": {"lux": 40},
@@ -73,7 +73,7 @@ async def test_dead_sensor_is_reported_and_the_others_go_on(tmp_path, monkeypatc
     device = Device(msgspec.structs.replace(served, http=HttpConfig(port=0)))
     await device.start()
     world = device.world.snapshot
-    await until(lambda: ("shop", "till") in world().measurements, "the other's reading")
+    await until(lambda: ("shop", "till") in world().all_readings, "the other's reading")
     states = {"door": "failed", "till": "delivering"}
     await until(lambda: world().resources["shop"].message.sensors == states, "the states")
     device.report()

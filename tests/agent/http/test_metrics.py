@@ -129,8 +129,6 @@ async def test_models_are_counted(tmp_path):
     (info,) = families["flockmq_model_info"].samples
     assert info.labels["version"] == "1"
     assert value(families, "flockmq_inferences_total") >= 0
-    unread = {"class": "other", "outcome": "ignored"}
-    assert value(families, "flockmq_world_messages_total", **unread) == 0
 
 
 def test_version_that_does_not_run_is_shown_beside_the_one_that_does():

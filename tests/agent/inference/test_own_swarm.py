@@ -183,8 +183,8 @@ async def test_python_features_see_each_reading_of_their_device_once(workbench):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("key", "is_named"), [("", True), ("program_readings = false", False)])
-async def test_python_features_of_a_sensor_get_no_reading_of_a_program(workbench, key, is_named):
+@pytest.mark.parametrize("key", ["", "program_readings = false"])
+async def test_python_features_of_a_sensor_get_no_reading_of_a_program(workbench, key):
     async with workbench.device(DOOR + NOTING + key) as pi:
         assert not await pi.publish(workbench.version(kinds.linear([[1]])))
         pi.send({"x": 9}, sensor="fan")
@@ -192,8 +192,6 @@ async def test_python_features_of_a_sensor_get_no_reading_of_a_program(workbench
         await pi.device.publish("local/door", {"x": 3})
         assert await is_fed(pi, 3)
         assert NOTED == [("door", 3)]
-        problems = [each.what for each in pi.device._parts.require(SensorsPart).problems()]
-        assert any("do not get the reading fan" in each for each in problems) == is_named
 
 
 @pytest.mark.slow

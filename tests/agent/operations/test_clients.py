@@ -32,7 +32,7 @@ def shown(device):
     world = device.world.snapshot()
     has = (
         world.counts.get("rocks") == 5,
-        world.tasks.get("tasks") == {"dig"},
+        world.sets.get("tasks") == {"dig"},
         world.obstacles,
         world.agents(0),
     )

@@ -25,7 +25,7 @@ async def test_resets_at_three_devices_give_the_newest_total():
 
 
 @pytest.mark.slow
-async def test_total_below_zero_needs_devices_that_can_read_it(monkeypatch):
+async def test_total_below_zero_outlasts_a_restart():
     async with swarm(*"ab") as fleet:
         await fleet.device("b").add_to_count("Stock", 400)
         await fleet.agreed()
@@ -33,13 +33,6 @@ async def test_total_below_zero_needs_devices_that_can_read_it(monkeypatch):
         await fleet.restart("a")
         await fleet.device("a").add_to_count("Stock", 1)
         assert await totals(fleet, "ab") == {-2}
-        monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.version", lambda: "0.10.0")
-        await fleet.add_device({"device": "c"})
-        await asyncio.sleep(7)
-        listed = [(each["device"], each["what"]) for each in fleet.device("a").report()["problems"]]
-        assert ("c", "its total of Stock is too high by 3") in listed
-        with pytest.raises(ValueError, match="c runs an earlier release, which would read a total"):
-            await fleet.device("a").set_count("Stock", -4)
 
 
 @pytest.mark.slow

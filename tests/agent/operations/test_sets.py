@@ -127,7 +127,7 @@ async def test_sets_beyond_the_quota_are_refused_before_a_world_evicts_one():
             await device.add_to_set("more", "x")
         await device.publish("flock/v1/home/task/a/s0", b"")
         await device.add_to_set("more", "x")
-        assert len(device.world.snapshot().tasks) == 84
+        assert len(device.world.snapshot().sets) == 84
         assert not device.world.statistics().evicted
 
 

@@ -29,11 +29,6 @@ def test_command_is_any_value(control, motors, command):
     assert motors.turn() == [command]
 
 
-def test_command_keeps_its_name_of_0_13_0(control, motors):
-    control.drive(speed_mps=0.5)
-    assert motors.turn() == [(0.5,)]
-
-
 def test_motors_get_only_the_newest_command_and_only_once(control, motors):
     control.drive(1)
     control.drive(2)

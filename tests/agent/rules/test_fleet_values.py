@@ -73,22 +73,6 @@ async def test_stored_count_is_not_zero_at_a_restart():
         ]
 
 
-async def test_rule_that_fires_on_an_unwritten_counter_says_so_at_the_start(caplog):
-    rules = [
-        {"name": "low", "when": "count/stock", "below": 10},
-        {"name": "high", "when": "count/stock", "above": 90},
-    ]
-    async with LocalFleet() as fleet:
-        a = await fleet.add_device({"device": "a", "rule": rules})
-        await asyncio.sleep(5)
-        await a.add_to_count("stock", 30)
-        await fleet.restart("a")
-        await asyncio.sleep(15)
-        assert not fleet.device("a").report()["problems"]
-    (warning,) = (each for each in caplog.messages if "nobody has written" in each)
-    assert warning.startswith("rule low fires while")
-
-
 async def test_deleted_register_is_named():
     async with LocalFleet() as fleet:
         a = await fleet.add_device(

@@ -131,7 +131,7 @@ def test_full_world_evicts_the_topic_with_the_lowest_rank(monkeypatch):
         subject.apply_batch(order, 1)
         snapshot = subject.snapshot()
         assert (len(snapshot.status), dict(snapshot.counts)) == (1, {})
-        assert snapshot.tasks == {"patrol": {"x"}}
+        assert snapshot.sets == {"patrol": {"x"}}
 
 
 def test_models_are_ordered_by_counter_then_clock(subject):
@@ -176,12 +176,12 @@ def test_counts_are_joined_over_devices_and_incarnations(subject):
 def test_task_sets_are_joined_over_devices(subject):
     mine = OrSet().add("j-1:1", "sweep").add("j-1:1", "watch")
     subject.apply(tasks("j-1", mine), 1)
-    assert subject.snapshot().tasks == {"patrol": {"sweep", "watch"}}
+    assert subject.snapshot().sets == {"patrol": {"sweep", "watch"}}
     theirs = subject.store.merges["task"].joined("patrol").remove("sweep").add("j-2:1", "charge")
     subject.apply(tasks("j-2", theirs), 1)
-    assert subject.snapshot().tasks == {"patrol": {"watch", "charge"}}
+    assert subject.snapshot().sets == {"patrol": {"watch", "charge"}}
     subject.apply(deletion(tasks("j-2", theirs), at=1), 1)
-    assert subject.snapshot().tasks == {"patrol": {"sweep", "watch"}}
+    assert subject.snapshot().sets == {"patrol": {"sweep", "watch"}}
     assert task_set_of(to_task_set(theirs)) == theirs
     assert subject.store.merges["task"].joined("other") == OrSet()
 
@@ -194,7 +194,7 @@ def test_task_set_can_change_whatever_the_number_of_restarts(subject):
         own = f"j-1:{incarnation}"
         changed = subject.store.merges["task"].joined("patrol").remove("sweep").add(own, "watch")
         subject.apply(tasks("j-1", changed, at=incarnation), 1)
-        assert subject.snapshot().tasks == {"patrol": {"watch"}}
+        assert subject.snapshot().sets == {"patrol": {"watch"}}
     assert len(changed.context) == REPLICAS_MAX
     assert changed.context.keys() >= {"j-1:1", "j-2:1", own}
 
@@ -210,17 +210,16 @@ def test_writer_of_a_too_large_task_set_gets_an_error():
 def test_newest_reading_wins(subject):
     subject.apply(reading(at=5, tick_s=5.0), 7)
     assert subject.apply(reading(at=4, tick_s=4.0), 8) is Outcome.STALE
-    heard = subject.snapshot().readings["j-2", "camera"]
-    assert (heard.message.tick_s, heard.heard_ns, heard.clock) == (5.0, 7, clock(5))
+    heard = subject.snapshot().all_readings["j-2", "camera"]
+    assert (heard.message["tick_s"], heard.heard_ns, heard.clock) == (5.0, 7, clock(5))
 
 
-def test_readings_with_own_fields_have_their_own_view(subject):
+def test_readings_with_own_fields_are_kept(subject):
     subject.apply(measurement(name="pose", x_m=1.5), 7)
     subject.apply(measurement(name="battery", charge_percent=80), 8)
     seen = subject.snapshot()
-    assert not seen.readings
-    assert seen.measurements["j-2", "battery"].message == {"charge_percent": 80}
-    pose = seen.measurements["j-2", "pose"]
+    assert seen.all_readings["j-2", "battery"].message == {"charge_percent": 80}
+    pose = seen.all_readings["j-2", "pose"]
     assert (pose.message, pose.heard_ns, pose.clock) == ({"x_m": 1.5}, 7, clock(0))
     with pytest.raises(TypeError):
         pose.message["x_m"] = 2.0
@@ -246,17 +245,17 @@ def test_newest_reading_under_a_name_replaces_one_of_another_kind(subject):
     subject.apply(measurement(name="camera", ppm=1), 7)
     subject.apply(reading(at=1), 8)
     seen = subject.snapshot()
-    assert (list(seen.readings), list(seen.measurements)) == ([("j-2", "camera")], [])
+    assert "ppm" not in seen.all_readings["j-2", "camera"].message
     subject.apply(measurement(name="camera", at=2, ppm=2), 9)
     seen = subject.snapshot()
-    assert (list(seen.readings), list(seen.measurements)) == ([], [("j-2", "camera")])
+    assert seen.all_readings["j-2", "camera"].message == {"ppm": 2}
 
 
 def test_forgotten_reading_leaves_its_view(subject, monkeypatch):
     monkeypatch.setattr(subject.store.best_effort, "entries_max", 1)
     subject.apply(measurement(name="pose", x_m=1.5), 7)
     subject.apply(measurement(name="battery", at=1, charge_percent=80), 8)
-    assert list(subject.snapshot().measurements) == [("j-2", "battery")]
+    assert list(subject.snapshot().all_readings) == [("j-2", "battery")]
 
 
 def test_full_world_forgets_the_oldest_reading_whatever_its_devices_incarnation(
@@ -265,7 +264,7 @@ def test_full_world_forgets_the_oldest_reading_whatever_its_devices_incarnation(
     monkeypatch.setattr(subject.store.best_effort, "entries_max", 1)
     subject.apply(replace(measurement(name="pose", x_m=1.5), incarnation=900), 7)
     subject.apply(measurement(name="battery", at=1, charge_percent=80), 8)
-    assert list(subject.snapshot().measurements) == [("j-2", "battery")]
+    assert list(subject.snapshot().all_readings) == [("j-2", "battery")]
 
 
 def test_every_topic_class_has_its_view(subject):
@@ -412,7 +411,7 @@ def test_snapshot_is_immutable(subject):
         snapshot.obstacles["j-1", "o-1"] = None
     subject.apply(reading(), 2)
     later = subject.snapshot()
-    assert later.readings != snapshot.readings
+    assert later.all_readings != snapshot.all_readings
     assert later.obstacles is snapshot.obstacles, "what did not change is shared, and costs nothing"
 
 

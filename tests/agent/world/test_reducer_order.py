@@ -129,7 +129,7 @@ def test_world_equals_a_naive_model(messages):
     for topic, payload in values.items():
         if "/task/" in topic:
             joined = joined.join(task_set_of(decode("task", payload)))
-    assert snapshot.tasks.get("patrol", frozenset()) == joined.value
+    assert snapshot.sets.get("patrol", frozenset()) == joined.value
 
 
 @given(

@@ -103,7 +103,7 @@ def tasks(device, value, at=0, name="patrol"):
 
 def reading(device="j-2", at=0, tick_s=1.0):
     topic = topic_names.sensor_topic(site=SITE, device=device, name="camera")
-    message = messages.Reading(
+    message = messages.JunctionReading(
         tick_s=tick_s, phase=0, standing=(1,), vehicles=(2,), speed_mps=(3.0,), at_ms=WALL_MS
     )
     return delivered(device, clock(at), topic, message)

@@ -79,11 +79,11 @@ async def test_example_sensor_shares_its_readings(tmp_path, module, readings):
     device = Device(load(path))
     await device.start()
     world = device.world.snapshot
-    await until(lambda: len(world().measurements) == len(readings), "readings")
+    await until(lambda: len(world().all_readings) == len(readings), "readings")
     await until(lambda: world().obstacles, "an obstacle")
     seen = world()
     await device.stop()
-    assert {name: set(heard.message) for (_, name), heard in seen.measurements.items()} == readings
+    assert {name: set(heard.message) for (_, name), heard in seen.all_readings.items()} == readings
     ((_, obstacle),) = seen.obstacles
     assert obstacle == {"robot": "crate-1", "gas_detector": "leak"}[module]
 

@@ -347,7 +347,7 @@ def test_opencv_that_is_older_than_the_requirement_does_not_suffice(tmp_path, ve
 
 
 @pytest.mark.slow
-def test_agent_imports_the_installed_rover_control_or_else_a_spare_one(tmp_path):
+def test_agent_imports_the_installed_rover_control(tmp_path):
     def imported():
         command = [
             tmp_path / "agent/bin/python",
@@ -362,11 +362,7 @@ def test_agent_imports_the_installed_rover_control_or_else_a_spare_one(tmp_path)
             make_agent_python {tmp_path}/agent; packages_of $environment"""
         return Path(subprocess.check_output(["bash", "-c", script], text=True).strip())
 
-    packages = install()  # as with --folder-only beside 0.13.0
-    assert Path(imported()).read_text() == (ROOT / "agent/rover_control.py").read_text()
+    packages = install()
     packages.mkdir(parents=True)
     (supplied := packages / "rover_control.py").write_text("# of an upgrade")
     assert imported() == str(supplied)
-    install()
-    supplied.unlink()  # as after going back to 0.13.0
-    assert Path(imported()).read_text() == "# of an upgrade"

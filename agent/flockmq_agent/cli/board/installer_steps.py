@@ -31,7 +31,6 @@ from flockmq_agent.apps.swarm.folder import control_warning
 from flockmq_agent.cli.board.service_files import CONFIG
 from flockmq_agent.cli.board.update_trial import (
     SignsOfWork,
-    ask_for_signs,
     signs_in,
     wait_for_signs,
 )
@@ -161,13 +160,12 @@ def current_signs() -> SignsOfWork:
     """Return the signs of work of the running rover.
 
     Raises:
-        AgentError: The device records nothing, and cannot be asked either.
+        AgentError: The device has recorded nothing lately.
     """
     activity = read_activity(FILE)
-    # After a return to an earlier release, the file stays until the next boot.
     if activity and time.monotonic() - activity.at_s < FRESH_S:
         return signs_in(activity)
-    return asyncio.run(ask_for_signs(load(CONFIG)))
+    raise AgentError("the device has recorded no activity lately")
 
 
 def run_trial(before: SignsOfWork) -> str:

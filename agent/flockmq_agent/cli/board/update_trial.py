@@ -12,23 +12,16 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.cli.commands.status.report import fetch_report
-from flockmq_agent.cli.connection.connect import Target, first_payload
-from flockmq_agent.contract.local_topics import AGENTS_TOPIC
-from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.reports.activity import Activity, read_activity
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq_agent.core.config.device_config import Config
 
 REGULAR_S: Final = 60.0
 """Results are regular if two have come within this time. It is the default of `start_s`, for which the trial waits."""
 CHECK_S: Final = 0.5
 """The interval between two looks at the device's file, which changes once a second."""
-ASKING_S: Final = 5.0
-"""How long a device without that file is watched for results. An estimate: a rover has several a second."""
 
 
 class SignsOfWork(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -43,26 +36,6 @@ def signs_in(activity: Activity) -> SignsOfWork:
     """Return the signs of work that a device has recorded."""
     recent_results = sum(activity.at_s - at_s < REGULAR_S for at_s in activity.results_s)
     return SignsOfWork(tuple(activity.living_agents()), has_results=recent_results > 1)
-
-
-async def ask_for_signs(config: Config) -> SignsOfWork:
-    """Ask a device over MQTT, because releases up to 0.11.0 record nothing.
-
-    Raises:
-        NoDevice: The device does not answer, or requires a login.
-    """
-    host = config.broker.host if is_loopback(config.broker.host) else "127.0.0.1"
-    target = Target(host, config.broker.port)
-    earlier, _ = await fetch_report(target)
-    await asyncio.sleep(ASKING_S)
-    later, _ = await fetch_report(target)
-    states = msgspec.json.decode(await first_payload(target, [AGENTS_TOPIC], ASKING_S) or b"{}")
-    prefix = f"{config.device}/"
-    agents = (name for name, state in states.items() if name.startswith(prefix) and state == "up")
-    return SignsOfWork(
-        tuple(name.removeprefix(prefix) for name in agents),
-        has_results=later.worker.inferences > earlier.worker.inferences,
-    )
 
 
 class UpdateTrial:

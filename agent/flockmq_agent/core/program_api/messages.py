@@ -95,7 +95,6 @@ class Will(_WillFields):
         topic: A topic name.
         payload: Any payload that `Node.publish` accepts; at most 16 KiB.
         qos: 0, 1 or 2.
-        retained: An alias of `retain`, for compatibility with earlier releases.
         retain: Whether the will replaces the topic's retained value.
     """
 
@@ -106,12 +105,11 @@ class Will(_WillFields):
         topic: str,
         payload: Payload,
         qos: QoS = 0,
-        retained: bool = False,  # noqa: FBT001, FBT002 - by position in release 0.3.0
         *,
         retain: bool = False,
     ) -> Self:
-        """Create the will, accepting either `retain` or `retained`."""
-        return super().__new__(cls, topic, payload, qos, retain or retained)
+        """Create the will."""
+        return super().__new__(cls, topic, payload, qos, retain)
 
 
 class MessageStream:

@@ -56,10 +56,7 @@ class _Batch(msgspec.Struct):
 
 class _File(_Batch):
     waiting: list[_Batch] = []
-    """The readings that were not restored yet, as they were found. A clock that may lag cannot update their ages.
-
-    Release 0.8.0 ignores this field, so `readings` has them too, with the ages by that clock.
-    """
+    """The readings that were not restored yet, as they were found. A clock that may lag cannot update their ages."""
     site: str = ""
     """The site at which the readings were made; empty up to release 0.10.0."""
 
@@ -84,7 +81,9 @@ class ReadingsFile:
         self._downtime = Downtime(stored.at_ms, stored.clock, local_device.node.ran_until_ms)
         self._earlier = [(batch, Downtime(batch.at_ms, batch.clock)) for batch in stored.waiting]
         """The readings of earlier starts, with the ages that they were saved with, and the time since then."""
-        waiting = _versions(*stored.waiting)
+        waiting = _versions(
+            *stored.waiting
+        )  # files up to release 0.15.0 have these in `readings` too
         others = [
             reading for reading in stored.readings if waiting.get(reading.name) != reading.version
         ]
@@ -172,14 +171,10 @@ class ReadingsFile:
         copies = (self._replica.copy(device, name, now_ns) for name in versions)
         readings = [reading for reading in copies if len(reading.payload) <= STORED_BYTES_MAX]
         batches = self._waiting()
-        if waiting := _versions(*batches):
-            readings += [
-                reading for reading in self._aged() if waiting.get(reading.name) == reading.version
-            ]
         state = _File(
             now_ms, readings, self._downtime.to_save(now_ms), batches, self._local_device.site
         )
-        if has_stepped or _versions(state) != _versions(stored):
+        if has_stepped or _versions(state, *batches) != _versions(stored, *stored.waiting):
             self._budget.spend(max(BLOCK_BYTES, len(msgspec.msgpack.encode(state))))
             if not await self._file.save(state):
                 return

@@ -96,9 +96,7 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
     value = _checked(change)
     fleet = await fetch_retained(access, [*SIGNER_TOPICS, DEVICES])
     if SETTINGS_TOPIC not in fleet.retained:
-        raise NoDevice(
-            f"{fleet.device} on {access} runs an earlier release without settings; connect to another device"
-        )
+        raise NoDevice(f"{fleet.device} on {access} lists no settings; connect to another device")
     topic = setting_topic(site=fleet.site, name=change.name, device=change.device)
     unconfirmed = _unconfirmed_at_device(topic, fleet.retained[SETTINGS_TOPIC])
     if unconfirmed is None:  # saved work may have outlasted its device

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.reports.process_usage import rss_mb
 from flockmq_agent.http.metrics.families import count, counts, gauge, gauges
-from flockmq_agent.world.outcomes import Outcome
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -30,8 +29,7 @@ def world_metrics(world: World) -> Families:
         "world_messages",
         "Messages that the world has read, by topic class and outcome; other has only the topics that a part reads",
         "class outcome",
-        {("other", Outcome.IGNORED.value): 0}  # dashboards of release 0.8.0 expect this series
-        | {
+        {
             (name, outcome.value): n
             for name, outcomes in counted.outcomes.items()
             for outcome, n in outcomes.items()

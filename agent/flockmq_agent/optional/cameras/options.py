@@ -209,7 +209,7 @@ def read_with_lens(options: Mapping[str, Any], page: str) -> Options:
 def check_geometry(options: Options, *, is_floor_new: bool = True) -> None:
     """Raise SensorError if the zones, lines, masks or floor points of a camera cannot be used.
 
-    Floor points in device.toml may be from an earlier release. Their lesser flaws are problems in the status instead.
+    Lesser flaws of the floor points in device.toml are problems in the status instead.
     """
     _check_regions("zones", options.zones)
     _check_regions("lines", options.lines)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 
 from flockmq_agent.contract.errors import ModelMissing
-from flockmq_agent.contract.payloads.junction import JunctionReading
+from flockmq_agent.contract.payloads.junction import JunctionReading, as_junction
 from flockmq_agent.core.interfaces.features import Features, Judge, Judged
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
 from flockmq_agent.core.optional_names.default_application import DATA_FOLDER
@@ -72,12 +72,14 @@ class TrafficFeatures:
         self._oldest_ns = None
         tick_s = own.tick_s
         for name in self._upstream:
-            heard = world.readings.get((name, SENSOR_NAME))
-            if heard is None or abs(tick_s - heard.message.tick_s) > STALE_S:
+            heard = world.all_readings.get((name, SENSOR_NAME))
+            if heard is None or (reading := as_junction(heard.message)) is None:
                 continue
-            if not _is_junction(heard.message):
+            if abs(tick_s - reading.tick_s) > STALE_S:
+                continue
+            if not _is_junction(reading):
                 continue  # a camera, say, which counts other approaches
-            neighbours[name] = _junction_second(heard.message)
+            neighbours[name] = _junction_second(reading)
             self._oldest_ns = min(heard.heard_ns, self._oldest_ns or heard.heard_ns)
         self._window.push(int(tick_s), _junction_second(own), neighbours)
         return True

@@ -353,7 +353,7 @@ class JobRunner:
                 device,
                 SERVICE,
                 body,
-                deadline_ms=int(left_ms),
+                timeout=int(left_ms) / 1000,
                 binary=True,
                 grace_s=0.0,
                 repeatable=True,

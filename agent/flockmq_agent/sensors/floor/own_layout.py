@@ -151,7 +151,7 @@ class OwnLayout:
             f"one layout is on {_listed(first)}",
             *(f"another on {_listed(group)}" for group in others),
         ]
-        parts += [f"none on {_listed(without)} (or a release before 0.7.0)"] if without else []
+        parts += [f"none on {_listed(without)}"] if without else []
         yield ProblemFinding(
             "hall", f"devices disagree about the walls and shelves of the frame {floor.frame}", "; ".join(parts),
             "give all devices the same floor plan with `flockmq hall set FILE`",

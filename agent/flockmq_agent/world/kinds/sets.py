@@ -131,7 +131,7 @@ _ELEMENT: Final = Form(_read_element, "one element as text, such as dig")
 KIND: Final = SharedKind(
     "set",
     {"add": _ELEMENT, "remove": _ELEMENT._replace(undoes=True)},
-    field="tasks",
+    field="sets",
     classes=("task",),
     merge=Sets,
     empty=frozenset(),

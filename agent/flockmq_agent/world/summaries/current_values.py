@@ -6,23 +6,26 @@ The report on WORLD_TOPIC is built only when a client subscribes to exactly that
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import orjson
 
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.messages import encode, fields_of
+from flockmq_agent.contract.payloads.junction import is_junction
 from flockmq_agent.contract.typed_names import id_for, unless_id
 from flockmq_agent.world.floor.summary import floor_summary
 from flockmq_agent.world.kinds.registry import NAMED_KINDS
-from flockmq_agent.world.views.earlier_views import report_entry
 from flockmq_broker.api.topics import obstacle_topic, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from flockmq_agent.world.snapshot import Heard, Snapshot
+
+_SECTIONS: Final = {"sets": "tasks"}
+"""The sections of the report whose names differ from the snapshot's fields."""
 
 
 def current_values(world: Snapshot, topic_filter: str, now_ns: int) -> list[tuple[str, bytes, int]]:
@@ -69,8 +72,8 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
             device.setdefault(kind, {})[about] = _with_age(value, now_ns)
     for (name, about), reading in world.all_readings.items():
         device = devices.setdefault(name, {"alive": False})
-        section, entry = report_entry(reading.message, _age_ms(reading, now_ns))
-        # The keys are ids, since programs of earlier releases build topics from them.
+        section, entry = _reading_entry(reading.message, _age_ms(reading, now_ns))
+        # The keys are ids, since programs build topics from them.
         device.setdefault(section, {})[id_for(about)] = entry
         if unless_id(about):
             device.setdefault("reading_names", {})[id_for(about)] = about
@@ -90,7 +93,10 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
             for frame, floor in world.floors.items()
         },
         "models": {name: msgspec.to_builtins(model) for name, model in world.models.items()},
-        **{kind.field: kind.report(getattr(world, kind.field)) for kind in NAMED_KINDS.values()},
+        **{
+            _SECTIONS.get(kind.field, kind.field): kind.report(getattr(world, kind.field))
+            for kind in NAMED_KINDS.values()
+        },
         "hourly": [
             {"device": device, "name": name, **msgspec.to_builtins(counted)}
             for (device, name), counted in sorted(world.hourly.items())
@@ -109,3 +115,10 @@ def _with_age(value: Heard[Any], now_ns: int) -> dict[str, Any]:
 
 def _age_ms(value: Heard[Any], now_ns: int) -> int:
     return (now_ns - value.published_ns) // 1_000_000
+
+
+def _reading_entry(fields: Mapping[str, Any], age_ms: int) -> tuple[str, dict[str, Any]]:
+    """Return the section in which the report lists a reading, and the entry for it."""
+    if is_junction(fields):
+        return "readings", {**fields, "age_ms": age_ms}
+    return "measurements", {"values": dict(fields), "age_ms": age_ms}

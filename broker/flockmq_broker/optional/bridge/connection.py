@@ -615,7 +615,7 @@ class Bridge(Extension):
             return ""
         return (
             "messages published at the broker during the takeover may be lost; they arrive only if "
-            f"{device} returns and has a release after 0.4.0"
+            f"{device} returns"
         )
 
     def _on_sent(self, topic: str, payload: bytes) -> None:

@@ -89,9 +89,7 @@ class _Feed:
             offer = msgspec.json.decode(answer, type=DatagramOffer)
             addresses = [(str(ip_address(host)), offer.port) for host in offer.hosts]
         except (CallError, Refused, ValueError, RecursionError):
-            return (
-                "it offers no datagrams; it is away, is a program, or runs release 0.5.0 or earlier"
-            )
+            return "it offers no datagrams; it is away, or is a program"
         if offer.why_not:
             return offer.why_not
         soonest_s, latest_s = KEYS_AFTER_S

@@ -129,28 +129,6 @@ def test_pilot_that_scales_its_bytes_itself_keeps_getting_them(folder, capsys):
     assert "size is not used, since drive-1 takes only [8, 6]" in printed
 
 
-@pytest.mark.slow_cases
-@pytest.mark.parametrize(
-    ("notes", "named"),
-    [
-        ("epochs = 3\nseed = 42", '"epochs"'),
-        ("trained on Monday", "is not TOML"),
-        ('format = "keras"', "keras"),
-        ('labels = "lost.txt"', "lost.txt"),
-        ("size = 128", '"size"'),
-        ("channels = 3", '"channels"'),
-        ("mean = 0.5", "mean and deviation"),
-    ],
-)
-def test_file_that_an_earlier_release_ignored_is_named_and_changes_nothing(
-    folder, capsys, notes, named
-):
-    before = packed(folder)
-    (folder / "drive-1.toml").write_text(notes)
-    assert packed(folder) == before
-    assert named in capsys.readouterr().out.partition("warning: drive-1.toml is not used: ")[2]
-
-
 def test_version_that_fails_the_cases_which_its_file_names_is_refused(folder):
     cases = (folder / "cases.toml").read_text()
     (folder / "strict.toml").write_text(cases.replace("speed", "sped"))

@@ -119,14 +119,6 @@ def test_library_is_beside_device_toml_unless_the_linker_finds_it(tmp_path, libr
     assert load(written(tmp_path, text)).model.edge_tpu_library == found.format(tmp_path)
 
 
-def test_library_in_the_working_folder_is_still_found(tmp_path, monkeypatch):
-    (tmp_path / "here" / "lib").mkdir(parents=True)
-    (tmp_path / "here" / "lib" / "tpu.so").touch()
-    monkeypatch.chdir(tmp_path / "here")
-    text = 'device = "a"\n[model]\nedge_tpu_library = "lib/tpu.so"'
-    assert load(written(tmp_path, text)).model.edge_tpu_library == "lib/tpu.so"
-
-
 def test_folder_literally_called_tilde_is_still_used(tmp_path):
     (tmp_path / "~" / "s").mkdir(parents=True)
     config = load(written(tmp_path, 'device = "a"\nstate = "~/s"'))

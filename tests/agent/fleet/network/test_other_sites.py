@@ -66,6 +66,6 @@ async def test_nothing_of_the_former_site_counts(tmp_path):
             await asyncio.sleep(5)
             world = r1.world.snapshot()
             assert world.counts == {"rocks": 1}
-            left = world.tasks, world.tables, world.obstacles, world.all_readings, world.alerts
+            left = world.sets, world.tables, world.obstacles, world.all_readings, world.alerts
             assert not any(left)
             assert site_problems(r1) == []

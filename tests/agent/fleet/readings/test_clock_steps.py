@@ -148,8 +148,6 @@ async def test_restart_while_a_stored_reading_waits_for_the_time(cellar_with, la
         await cellar.restart(-lag_s, reboots=True)
         await cellar._fleet.device("cellar").publish("flock/v1/home/sensor/cellar/air", {"ppm": 1})
         await asyncio.sleep(2)  # the file is written again
-        known_to_earlier_releases = cellar.stored_file()["readings"]
-        assert {name for _, name, *_ in known_to_earlier_releases} == {"air", "door"}
         await cellar.restart(-lag_s - OFF_S * reboots, reboots=reboots)
         cellar._clocks.is_synchronised = True
         await cellar.set_clock(0)

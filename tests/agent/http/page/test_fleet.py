@@ -73,7 +73,7 @@ def test_links_of_a_stopped_device_are_not_broken(tmp_path):
             {"b": "untold"},
             "",
             "note",
-            "no device to compare with; 1 not compared (earlier release)",
+            "no device to compare with; 1 not compared",
         ),
     ],
 )

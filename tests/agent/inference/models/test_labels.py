@@ -1,14 +1,12 @@
 """Files of labels: in manifests and packages, and on their way to devices."""
 
-import dataclasses
 import json
 
 import msgspec
 import numpy as np
 import pytest
 
-from flockmq_agent.contract.errors import ModelMissing, NoDevice
-from flockmq_agent.core.signed_documents.retained import fetch_retained
+from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.file_digests import digests_of
 from flockmq_agent.inference.models.manifest import (
@@ -21,10 +19,8 @@ from flockmq_agent.inference.models.packages.package import (
     read_package,
     write_package,
 )
-from flockmq_agent.inference.models.publishing.upload import upload
 from flockmq_agent.optional.learning.label_space import LabelSpace
-from flockmq_broker.security.signing.model_envelope import manifest_in, read_envelope
-from tests.agent.inference.models.devices import one, pair, running, state
+from tests.agent.inference.models.devices import pair, running, state
 from tests.agent.inference.models.follow import DENSE, good, payload
 from tests.agent.inference.models.manifests import STAGES, manifest
 from tests.support.waiting import until
@@ -89,29 +85,3 @@ async def test_devices_fetch_labels_before_they_use_a_version(tmp_path):
         await a.publish_model(payload(lost, 3))
         await until(lambda: state(b)["state"] == "missing", "labels that nobody has")
         assert state(b)["version"] == "2"
-
-
-@pytest.mark.slow
-async def test_labels_are_not_left_to_a_device_of_an_earlier_release(tmp_path, monkeypatch):
-    """It does not know the field, so no device could fetch them from it."""
-    models = tmp_path / "models"
-    sent = payload(labelled(models, "1", labels(1)), 1)
-    manifest = read_manifest(manifest_in(read_envelope(sent)))
-
-    async with one(tmp_path) as (a, at):
-        told = await fetch_retained(at, [])
-        receiver = a._inference.models._uploads
-        check = receiver._check
-
-        def as_before(data):
-            known = check(data)
-            plain = msgspec.structs.replace(known.manifest, labels_file=msgspec.UNSET)
-            return dataclasses.replace(known, manifest=plain)
-
-        package = read_package(models / "occupancy-1")
-        with monkeypatch.context() as patch:
-            patch.setattr(receiver, "_check", as_before)
-            with pytest.raises(NoDevice, match="a runs an earlier release"):
-                await upload(at, told, sent, manifest, package)
-        assert (await upload(at, told, sent, manifest, package)).device == "a"
-        assert a._inference.models.library._store.holds(manifest.labels.sha256)

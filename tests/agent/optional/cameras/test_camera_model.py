@@ -131,18 +131,11 @@ def test_typo_and_mirrored_floor_are_refused_in_a_setting():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("pairs", "warning", "has_coverage"),
-    [
-        (PAIRS * (1, 1, 1, -1), "is mirrored", True),
-        (PAIRS + np.outer(np.arange(len(PAIRS)) == 4, (0, 0, 0, 1)), "put point 5", False),
-    ],
-)
-def test_flawed_file_of_release_0_5_loads_and_keeps_its_detections(pairs, warning, has_coverage):
-    options = overridden(options_of(floor=pairs.tolist()), {"delay_ms": 5})
+def test_mirrored_points_in_the_file_load_and_keep_their_detections():
+    options = overridden(options_of(floor=(PAIRS * (1, 1, 1, -1)).tolist()), {"delay_ms": 5})
     view = FloorView(options, 16 / 9)
     scan = view.scan([Detection("person", 1, (0.3, 0.45, 0.6, 0.5))], (), ())
-    assert (warning in view.warning, scan.is_whole, len(scan.detections)) == (True, has_coverage, 1)
+    assert ("is mirrored" in view.warning, scan.is_whole, len(scan.detections)) == (True, True, 1)
 
 
 @pytest.mark.slow

@@ -1,10 +1,11 @@
 """The traffic forecaster's features, and the comparison of forecasts with measured values."""
 
+import msgspec
 import numpy as np
 import pytest
 
 from flockmq_agent.contract.errors import ModelMissing
-from flockmq_agent.contract.messages import Reading
+from flockmq_agent.contract.messages import JunctionReading
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.optional.junctions import forecast
 from flockmq_agent.optional.junctions.features import INPUT_SHAPE
@@ -14,15 +15,18 @@ from flockmq_agent.world.snapshot import Heard
 
 
 def reading(tick_s, standing=3):
-    return Reading(
+    return JunctionReading(
         tick_s=tick_s, phase=0, standing=(standing,) * 4, vehicles=(5,) * 4, speed_mps=(2.0,) * 4, at_ms=0
     )  # fmt: skip
 
 
 def world(**readings):
     snapshot = World("s", "j-1-1").snapshot()
-    heard = {(name, "junction"): Heard(value, 5, 0) for name, value in readings.items()}
-    return type("Snapshot", (), {"readings": heard, "of": snapshot})()
+    heard = {
+        (name, "junction"): Heard(msgspec.to_builtins(value), 5, 0)
+        for name, value in readings.items()
+    }
+    return type("Snapshot", (), {"all_readings": heard, "of": snapshot})()
 
 
 def filled(features):

@@ -109,7 +109,7 @@ async def test_broker_and_its_programs_hear_only_the_own_site(tmp_path, monkeypa
             got.append((message.topic, message.payload))
             return got[-1]
 
-        await node.publish(false, b"1", retained=True)
+        await node.publish(false, b"1", retain=True)
         await next_one()
         async with site(tmp_path, "south", ["s-1"], port=CLOSED_PORT) as south:
             device = south["s-1"].node
@@ -119,7 +119,7 @@ async def test_broker_and_its_programs_hear_only_the_own_site(tmp_path, monkeypa
                 pass
             got.clear()
             await device.publish(false, b"2", retained=True)
-            await node.publish(false, b"3", retained=True)
+            await node.publish(false, b"3", retain=True)
             await device.publish(own, b"4", retained=True)
             while await next_one() != (own, b"4"):
                 pass

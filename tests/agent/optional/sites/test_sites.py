@@ -88,11 +88,11 @@ async def test_model_uses_a_junction_of_another_site(tmp_path):
 
         def heard():
             north["n-1"].node.publish_nowait("flock/v1/north/sensor/n-1/junction", encode(reading))
-            return ("north/n-1", "junction") in south["s-1"].world.snapshot().readings
+            return ("north/n-1", "junction") in south["s-1"].world.snapshot().all_readings
 
         await until(heard, "the reading of the north")
         world = south["s-1"].world.snapshot()
-    assert world.readings["north/n-1", "junction"].message.standing == (1, 2, 3, 4)
+    assert world.all_readings["north/n-1", "junction"].message["standing"] == [1, 2, 3, 4]
     assert set(world.states(time.monotonic_ns())) == {"s-1"}
 
 

@@ -61,7 +61,7 @@ def client(device):
 
 def readings(device, of="gateway"):
     """Return the readings that a device knows of another, by name."""
-    found = device.world.snapshot().measurements.items()
+    found = device.world.snapshot().all_readings.items()
     return {key[1]: dict(heard.message) for key, heard in found if key[0] == of}
 
 

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
 from flockmq_agent.contract.messages import decode
+from flockmq_agent.contract.payloads.junction import as_junction
 from flockmq_agent.world.reducer import Outcome, World
 from flockmq_agent.world.summaries.current_values import world_report
 from flockmq_agent.world.views import view
@@ -32,7 +33,6 @@ def test_all_readings_are_in_one_view_with_all_their_fields(subject):
     assert camera.message["zones"] == {"till": {"person": 1}}
     assert (camera.message["person"], camera.message["vehicles"]) == (3, [2])
     assert seen.all_readings["j-2", "pose"].message == {"x_m": 1.5}
-    assert seen.readings["j-2", "camera"].message.vehicles == (2,)
 
 
 @pytest.mark.parametrize(
@@ -49,18 +49,8 @@ def test_typed_view_of_a_junction_equals_its_decoded_payload(subject, changes):
     message = reading()
     payload = orjson.dumps(orjson.loads(message.payload) | changes)
     subject.apply(replace(message, payload=payload), 7)
-    typed = subject.snapshot().readings["j-2", "camera"].message
+    typed = as_junction(subject.snapshot().all_readings["j-2", "camera"].message)
     assert repr(typed) == repr(decode("sensor", payload))  # unlike ==, repr tells 1 from 1.0
-
-
-def test_earlier_views_divide_all_readings_between_them(subject):
-    subject.apply_batch([reading(), measurement(name="pose", x_m=1.5)], 7)
-    seen = subject.snapshot()
-    subject.apply(measurement(name="later", ppm=1), 8)
-    assert (len(seen.readings), len(seen.measurements)) == (1, 1)
-    assert seen.measurements == {("j-2", "pose"): seen.all_readings["j-2", "pose"]}
-    assert seen.readings.get(("j-2", "pose")) is None
-    assert ("j-2", "camera") not in seen.measurements
 
 
 def test_own_fields_that_cannot_be_read_do_no_harm(subject):
@@ -78,7 +68,7 @@ def test_device_that_invents_names_replaces_its_own_readings_only(subject):
     mine = [name for device, name in seen if device == "j-2"]
     assert mine == [f"n-{number}" for number in range(44, READINGS_PER_DEVICE_MAX + 44)]
     assert ("j-3", "ppm") in seen
-    assert len(subject.snapshot().measurements) == READINGS_PER_DEVICE_MAX + 1
+    assert len(subject.snapshot().all_readings) == READINGS_PER_DEVICE_MAX + 1
 
 
 def test_deleted_reading_is_remembered_and_one_that_was_removed_is_not(subject):

@@ -130,24 +130,6 @@ async def test_clock_that_is_set_forward_makes_no_message_old(monkeypatch, is_no
         assert gateway.sent == [b"1"]
 
 
-async def test_gateway_of_an_earlier_release_makes_another_drop_nothing_that_it_has_kept(
-    monkeypatch,
-):
-    monkeypatch.setattr(outward, "SKIPPED_MS", 0)
-
-    async with running() as gateway:
-        gateway.publish("kept/x", b"from the outage")
-        gateway.publish("plain/x", b"the other has it, too")
-        await asyncio.sleep(0.01)
-        gateway.outward.update_role(GatewayAnnouncement("active", connected=True))
-        gateway.outward.open(gateway)
-        await asyncio.sleep(0.01)
-        gateway.publish("kept/x", b"the other sends it")
-        await gateway.work()
-        assert gateway.sent == [b"from the outage"]
-        assert gateway.outward.waiting == 0
-
-
 async def test_late_messages_of_a_standby_gateway_replace_no_value_at_the_broker(monkeypatch):
     monkeypatch.setattr(outward, "SKIPPED_MS", 0)
 

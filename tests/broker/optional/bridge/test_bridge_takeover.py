@@ -10,7 +10,6 @@ import pytest
 
 from flockmq_broker.optional.bridge.filters import Filter
 from flockmq_broker.optional.bridge.inbound import matching
-from flockmq_broker.optional.bridge.inbound.handover import SessionHandover
 from tests.broker.node.fleet import Listener
 from tests.broker.optional.bridge.brokers import Habits
 from tests.broker.optional.bridge.hosted_site import add_standby, bridged, publish, status, values
@@ -133,37 +132,6 @@ async def test_messages_that_only_the_failed_gateway_has_are_named_and_enter_at_
             await return_of_a(site, 15)
         assert Counter(received.payloads("in/x")) == Counter(published)
         await until(lambda: not status(standby).last_failure, "the end of the warning", 60)
-
-
-@pytest.mark.slow
-async def test_gateway_drains_its_session_if_an_earlier_release_has_taken_over(tmp_path):
-    """Such a standby does not subscribe, and its announcements say nothing about its session."""
-    async with bridged(tmp_path, QUEUEING) as (broker, site, _):
-        standby = await site.start("b")
-        earlier = standby._bridges[0]._handover
-        earlier.announcement = earlier.stand_by = lambda *_, **__: None
-        await site.heal()
-        await asyncio.sleep(10)
-        received = Listener(standby)
-        async with publishing(broker) as published:
-            await asyncio.sleep(1.1)
-            await site.crash("a")
-            await taken_over(standby)
-            await return_of_a(site)
-        assert Counter(received.payloads("in/x")) == Counter(published)
-
-
-@pytest.mark.slow
-async def test_standby_takes_over_from_an_earlier_release_without_a_loss(tmp_path, monkeypatch):
-    monkeypatch.setattr(SessionHandover, "announcement", lambda *_: None)
-    async with bridged(tmp_path, QUEUEING) as (broker, site, _):
-        standby = await add_standby(site)
-        received = Listener(standby)
-        await site.crash("a")
-        async with publishing(broker) as published:
-            await taken_over(standby)
-        assert received.payloads("in/x") == published
-        assert not status(standby).last_failure
 
 
 @pytest.mark.slow

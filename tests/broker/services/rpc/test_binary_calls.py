@@ -97,7 +97,7 @@ async def test_rest_of_a_request_is_not_sent_to_a_device_that_cannot_be_reached(
 async def test_caller_that_needs_no_reason_waits_only_until_the_deadline():
     calls = RpcEndpoint(Node(), SITE)
     patient, other = (
-        asyncio.ensure_future(calls.call("b", "take", b"1", deadline_ms=10, grace_s=grace_s))
+        asyncio.ensure_future(calls.call("b", "take", b"1", timeout=0.01, grace_s=grace_s))
         for grace_s in (60.0, 0.0)
     )
     with pytest.raises(CallTimeout):

@@ -109,7 +109,7 @@ async def test_call_over_four_hops_succeeds_while_a_relay_dies(tmp_path, how):
         serving.serve("echo", lambda request: request.payload)
         await asking.call("e", "echo", b"0")
         through = "c" if counter(nodes["c"], "unicast_relayed") else "g"
-        call = asyncio.create_task(asking.call("e", "slow", b"1", deadline_ms=20_000))
+        call = asyncio.create_task(asking.call("e", "slow", b"1", timeout=20))
         await served.wait()  # the request has passed the relay, the reply has not
         if how == "stopped":
             await nodes[through].stop()
@@ -122,14 +122,14 @@ async def test_call_over_four_hops_succeeds_while_a_relay_dies(tmp_path, how):
         alive = [node for name, node in nodes.items() if name != through]
         async with heartbeats(alive):
             assert await call == b"1"
-            assert await asking.call("e", "slow", b"2", deadline_ms=20_000) == b"2"
+            assert await asking.call("e", "slow", b"2", timeout=20) == b"2"
         assert counter(nodes["g" if through == "c" else "c"], "unicast_relayed") >= 1
 
 
 async def test_unknown_device_is_unreachable(tmp_path):
     async with chain(tmp_path, "ab") as (a, _):
         with pytest.raises(Unreachable, match="echo of nobody"):
-            await RpcEndpoint(a, SITE).call("nobody", "echo", b"0", deadline_ms=1_500)
+            await RpcEndpoint(a, SITE).call("nobody", "echo", b"0", timeout=1.5)
         assert "not delivered to nobody: unreachable" in a.statistics().last_problem
         assert counter(a, "unicast_unreachable") == 1
 
@@ -201,7 +201,7 @@ async def test_silent_service_times_out_and_too_many_requests_are_busy(tmp_path,
 
         serving.serve("stuck", stuck)
         results = await asyncio.gather(
-            *(asking.call("b", "stuck", b"0", deadline_ms=2_000) for _ in range(5)),
+            *(asking.call("b", "stuck", b"0", timeout=2) for _ in range(5)),
             return_exceptions=True,
         )
         assert [type(result) for result in results] == [CallTimeout] * 3 + [CallFailed] * 2

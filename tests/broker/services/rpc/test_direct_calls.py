@@ -143,7 +143,7 @@ async def test_caller_learns_that_a_name_or_deadline_is_invalid(tmp_path, servic
         RpcEndpoint(b, SITE)
         with pytest.raises(ValueError, match=r"valid|deadline"):
             await calls.call(
-                "b", service, b"", deadline_ms=deadline_ms, binary=True, repeatable=True
+                "b", service, b"", timeout=deadline_ms / 1000, binary=True, repeatable=True
             )
 
 

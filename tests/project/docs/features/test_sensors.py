@@ -35,8 +35,8 @@ async def published_and_read(path, published):
         for topic, payload in published:
             await client.publish(topic, payload)
         world = device.world.snapshot
-        await until(lambda: len(world().measurements) == len(published), "all readings")
-        return {name: dict(heard.message) for (_, name), heard in world().measurements.items()}
+        await until(lambda: len(world().all_readings) == len(published), "all readings")
+        return {name: dict(heard.message) for (_, name), heard in world().all_readings.items()}
 
 
 async def test_sensor_of_the_page_gives_its_reading(tmp_path, monkeypatch):

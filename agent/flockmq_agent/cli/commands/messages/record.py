@@ -51,7 +51,7 @@ LAST_MS: Final = 100
 """How long a recording goes on after Ctrl-C. Earlier messages may seem later, by the link's delay."""
 BROKEN: Final = "the connection to the device was broken"
 _NO_CLOCK: Final = (
-    "warning: the device sends no timestamps, which need release 0.15.0 and permission to read local/; messages are "
+    "warning: the device sends no timestamps, which need a flockmq device and permission to read local/; messages are "
     "saved with their arrival times, and a slow link may lose some without a warning"
 )
 
@@ -246,8 +246,6 @@ class _Recorder:
     ) -> None:
         async for message in client.received():
             timeline.add(message, self._now_us())
-            if self._pictures is not None:
-                self._pictures.expects_state = timeline.has_clock
             self._write(writer, timeline)
 
     def _write(self, writer: RecordingWriter, timeline: Timeline, *, is_last: bool = False) -> None:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.recording import PictureRequest
 
 OLD_SIZE_MS: Final = 1_000
-"""How long a device of release 0.14.0 may go on with the size of an earlier request. It checks every 0.2 s."""
+"""How long frames may have the size of an earlier request, while the device has not reported on its camera."""
 
 
 class RequestedPictures:
@@ -41,9 +41,7 @@ class RequestedPictures:
         self.request = request
         self.topic = JPEG_TOPIC if request.jpeg else PICTURE_TOPIC
         self._camera: CameraState | None = None
-        """The device's last report. Release 0.14.0 sends none."""
-        self.expects_state = False
-        """Whether the device is new enough to report on its camera."""
+        """The device's last report."""
         self._size = request.size
         """The size of the last saved frame, or else the requested one."""
 
@@ -85,7 +83,7 @@ class RequestedPictures:
             return printable(self._camera.problem) or "the camera has not delivered one yet"
         size = "" if self.request.size else "add --size WIDTH HEIGHT if no version runs; "
         return (
-            f"{size}the device needs release {'0.15.0' if self.request.jpeg else '0.14.0'}, and a working camera in "
+            f"{size}the device needs a working camera in "
             f"the inputs of [model] with at most {PIXELS_MAX:,} pixels; viewers may not request frames"
         )
 
@@ -98,5 +96,4 @@ class RequestedPictures:
         """Return False for a frame that has the size of another recorder's request, such as the previous one's."""
         if self._camera is not None:
             return size == (self._camera.version_size or self.request.size)
-        wanted = self.request.size or (None if self.expects_state else size)
-        return size == wanted or since_start_ms >= OLD_SIZE_MS
+        return size == self.request.size or since_start_ms >= OLD_SIZE_MS

@@ -29,9 +29,7 @@ def history(target: Target, name: str | None, *, as_json: bool) -> None:
     """
     payload = asyncio.run(first_payload(target, [VERSIONS_TOPIC], WAIT_S))
     if payload is None:
-        raise NoDevice(
-            f"the device on {target} remembers no versions: it has no [model], or runs an earlier release"
-        )
+        raise NoDevice(f"the device on {target} remembers no versions: it has no [model]")
     if as_json:
         print_line(payload.decode())
         return

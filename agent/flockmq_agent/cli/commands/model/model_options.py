@@ -192,7 +192,7 @@ def softmax_position(options: ModelOptions, backend: Backend) -> int:
 def describe_model_options(draft: Draft, backend: Backend) -> Iterator[str]:
     """Yield what an operator must know about a version's inputs, state and results."""
     if order := draft.options.channels:
-        yield f"the model gets images as {order.upper()}; devices need flockmq 0.15.0 or later for this version"
+        yield f"the model gets images as {order.upper()}"
     if draft.detection.format:
         for tensor in published_tensors(backend.outputs)[1]:
             yield (

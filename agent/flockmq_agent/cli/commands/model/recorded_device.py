@@ -421,7 +421,7 @@ class RecordedDevice:
         if now_ns - self._start_ns < self._unheard_ms * 1_000_000:
             raise InputRefused(
                 f"in the first {self._unheard_ms / 1000:g} s, the inputs may depend on messages from before the "
-                "recording; record without a FILTER, at a device of release 0.14.0 or later"
+                "recording; record without a FILTER"
             )
         inputs = fields.inputs()
         age_max_ms = self._model.state_age_max_ms

@@ -181,9 +181,7 @@ def known_settings(target: Target) -> dict[str, KnownSetting]:
     """Return the settings that a device knows, by key. Raises NoDevice."""
     payload = asyncio.run(first_payload(target, [SETTINGS_TOPIC], WAIT_S))
     if payload is None:
-        raise NoDevice(
-            f"the device on {target} runs an earlier release, which does not support settings"
-        )
+        raise NoDevice(f"the device on {target} lists no settings; connect to a flockmq device")
     return decoded(
         payload,
         dict[str, KnownSetting],

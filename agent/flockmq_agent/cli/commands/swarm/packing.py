@@ -16,7 +16,7 @@ from flockmq_agent.cli.commands.model.model_options import (
 )
 from flockmq_agent.cli.commands.model.pack import DetectorOptions, ExampleOptions, pack
 from flockmq_agent.cli.output.text import print_line
-from flockmq_agent.contract.errors import AgentError, ConfigError, ModelUnusable
+from flockmq_agent.contract.errors import ConfigError, ModelUnusable
 from flockmq_agent.core.config.paths import path_exists
 from flockmq_agent.core.config.swarm_folder import SETTINGS
 from flockmq_agent.inference.engine.model_kinds import SOURCE_KINDS, kind_of
@@ -44,26 +44,10 @@ def pack_version(
 ) -> None:
     """Create the package of a version. `DetectorOptions` explains `tolerates`.
 
-    Releases up to 0.13.0 did not read the file of a version of `[model]`, so it may hold anything, such as notes on the
-    training. If the version can be packed only without that file, the file is therefore left out, with a warning.
-    Cases that it names still apply.
-
     Raises:
         AgentError: The version cannot be packed. The message says which key to write where.
     """
-    options = None
-    try:
-        options = models.pack_options(version)
-        pack_with(models, version, options, package, tolerates)
-    except AgentError as error:
-        if version.model != models.main or not path_exists(version.options_file):
-            raise
-        bare = models.pack_options(version, is_bare=True)
-        try:
-            pack_with(models, version, replace(bare, cases=(options or bare).cases), package)
-        except AgentError:
-            raise error from None
-        print_line(f"warning: {version.options_file.name} is not used: {error}")
+    pack_with(models, version, models.pack_options(version), package, tolerates)
 
 
 def pack_with(

@@ -43,7 +43,7 @@ class DeviceTraceResult(msgspec.Struct, omit_defaults=True):
 _STATES: Final = {
     TraceState.SILENT: "is lost",
     TraceState.UNSUPPORTED: (
-        "relays messages, but does not answer: it is overloaded, runs an earlier release, or is only a broker"
+        "relays messages, but does not answer: it is overloaded, or is only a broker"
     ),
     TraceState.DOWN: "was stopped",
     TraceState.LOST: "is lost",

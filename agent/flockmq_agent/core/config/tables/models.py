@@ -78,7 +78,7 @@ class ModelConfig(ConfigTable, frozen=True):
     reading is used, except that a streaming model, a window with a step, and `objects` have a queue of 4,096."""
     program_readings: bool | None = None
     """Whether Python `features` also get the readings that programs publish in this device's name. By default they do
-    only on a device without sensors and scans; any other device reports such a reading until this key is set."""
+    only on a device without sensors and scans."""
     requires: RequiredNames = ()
     """Observers and readings without which the model gives no result, from the start on, as in `[[command]]`. With
     `["{device}/front"]`, a rover stops while its camera `front` gives no usable frames, whatever other rovers see. The

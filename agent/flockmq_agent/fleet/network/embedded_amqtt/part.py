@@ -113,7 +113,6 @@ class AmqttPart(Part):
         for name, port in self.ports.items():
             host = self._settings.addresses[name][0]
             logger.info("%s: amqtt listens on %s:%d", self._device, host, port)
-        self._log_limits()
 
     async def close(self) -> None:
         """Shut amqtt down. A plugin that does not respond is abandoned."""
@@ -207,19 +206,6 @@ class AmqttPart(Part):
                 f"listener {public[0]} can be reached from other machines, and the plugins admit anybody; "
                 "require a password or a certificate, or write plain_listen = true in [broker] if the network is closed"
             )
-
-    def _log_limits(self) -> None:
-        """Say what this configuration keeps apart, since release 0.9.0 did not."""
-        if self._port.names.has_same_rights and not (self._table.guarded or self._settings.public):
-            logger.info(
-                "%s: amqtt's sessions are apart from those of flockmq's port and of other devices; if clients move "
-                "between them, write guarded = true in [amqtt]", self._device,
-            )  # fmt: skip
-        if self._rules.shuts_out_remote("local/"):
-            logger.info(
-                "%s: the clients of amqtt's listener %s share no topic below local/ with the programs of this device; "
-                "list those that they need in `in` and `out` of [amqtt]", self._device, self._settings.public[0],
-            )  # fmt: skip
 
     def _refuses_strangers(self) -> bool:
         return self._users is not None and self._users.anonymous is Anonymous.REFUSED

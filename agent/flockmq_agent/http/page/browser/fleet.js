@@ -138,7 +138,7 @@ export class Fleet {
     const [agree, differ, untold] = ["agrees", "differs", "untold"].map((state) => those(this.agreement, state));
     const lost = those(this.states, "lost").length;
     const compared = this.agreement.size - untold.length;
-    const rest = [lost && `${lost} out of reach`, untold.length && `${untold.length} not compared (earlier release)`];
+    const rest = [lost && `${lost} out of reach`, untold.length && `${untold.length} not compared`];
     const say = (level, text) => ({ level, text: [text, ...rest].filter(Boolean).join("; ") });
     if (differ.length) return say("bad", `${names(differ, 3)} ${differ.length > 1 ? "disagree" : "disagrees"} with ${this.reader.device}`);
     if (!compared) return say("note", "no device to compare with");

@@ -283,7 +283,7 @@ class Transfers:
         try:
             payload = msgspec.json.encode(query)
             data = await self._calls.call(
-                request.peer, SERVICE, payload, deadline_ms=ASK_DEADLINE_MS
+                request.peer, SERVICE, payload, timeout=ASK_DEADLINE_MS / 1000
             )
             reply = decode_reply(data)
             bits = None if reply.have is None else decode_bitmap(reply.have, content.count)

@@ -69,9 +69,7 @@ async def _follow(access: FleetAccess, device: str, sensor: str) -> CalibrationP
     if not any(topic.endswith(f"/status/{device}") for topic in fleet.retained):
         raise SensorError(f"the fleet has no device {device}; flockmq status lists its devices")
     async with access.connect() as client:
-        calls = DeviceCalls(
-            client, access, fleet, failure="has no camera, or runs an earlier release"
-        )
+        calls = DeviceCalls(client, access, fleet, failure="has no camera")
         await calls.subscribe()
         shown: CalibrationProgress | None = None
         while True:

@@ -53,13 +53,13 @@ def calibration_flaw(pairs: Pairs, lens: Intrinsics | None) -> str:
     """Return why new point pairs are refused."""
     if flaw := _form_flaw(pairs) or contradiction(pairs, lens):
         return flaw
-    # The four points in the manual of release 0.5.0 are mirrored.
+    # Four pairs always fit, and stored calibrations with four may be mirrored.
     return MIRRORED if len(pairs) > 4 and is_mirrored(np.array(pairs, np.float64), lens) else ""
 
 
 def fatal_flaw(pairs: Pairs, lens: Intrinsics | None) -> str:
-    """Return why the pairs in device.toml are refused. Any that a homography fits must load, as in release 0.5.0."""
-    return _form_flaw(pairs) or ("" if _fits_homography(pairs) else contradiction(pairs, lens))
+    """Return why the pairs in device.toml are refused. Mirrored ones load, and are a problem in the status."""
+    return _form_flaw(pairs) or contradiction(pairs, lens)
 
 
 def _form_flaw(pairs: Pairs) -> str:
@@ -78,23 +78,6 @@ def _form_flaw(pairs: Pairs) -> str:
         if not _has_quadrilateral(places):
             return f"has its points in a line {where}; choose four of which no three are in a line, far apart"
     return ""
-
-
-def _fits_homography(pairs: Pairs) -> bool:
-    """Return whether the direct linear transform fits all pairs. `homography` weighs them otherwise than 0.5.0 did."""
-    points = np.array(pairs, np.float64)
-    image, places = points[:, :2] - 0.5, points[:, 2:] - points[:, 2:].mean(axis=0)
-    places = np.c_[places / places.std(), np.ones(len(pairs))]
-    rows = [
-        np.kron(row, place)
-        for (u, v), place in zip(image, places, strict=True)
-        for row in ((1, 0, -u), (0, 1, -v))
-    ]
-    matrix = np.linalg.svd(np.array(rows))[2][-1].reshape(3, 3)
-    rays = places @ matrix.T * np.copysign(1, matrix[2, 2])
-    return bool(
-        (np.hypot(*(rays[:, :2] - image * rays[:, 2:]).T) <= RESIDUAL_MAX * rays[:, 2]).all()
-    )
 
 
 def contradiction(pairs: Pairs, lens: Intrinsics | None) -> str:

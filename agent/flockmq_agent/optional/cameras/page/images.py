@@ -140,8 +140,8 @@ class ImageRoutes(Part):
             fetch = partial(fetch_frame, self._calls, device, sensor)
             return await self._fetched.get((device, sensor), fetch)
         except (CallError, Refused, ValueError) as error:
-            is_earlier = isinstance(error, CallFailed) and error.kind == "no-service"
-            why = "it runs an earlier release, or keeps no images" if is_earlier else error
+            has_no_service = isinstance(error, CallFailed) and error.kind == "no-service"
+            why = "it keeps no images" if has_no_service else error
             raise web.HTTPBadGateway(text=f"{device} sends no live view: {why}\n") from None
 
     def _received_image(self, device: str, sensor: str) -> bytes:

@@ -49,9 +49,8 @@ async def release_robot(target: Target, robot: str, *, is_everywhere: bool = Fal
             async with time_limit(WAIT_S):
                 answer = await _ask(client, robot, "all" if is_everywhere else "now")
     if answer is None:
-        last = "0.7.0" if is_everywhere else "0.6.0"
         raise NoDevice(
-            f"the broker on {target} does not answer; choose a device of a release after {last} with --host and --port"
+            f"the broker on {target} does not answer; choose a flockmq device with --host and --port"
         )
     if answer.problem:
         raise NoDevice(printable(answer.problem))
@@ -80,7 +79,7 @@ async def _ask(client: DeviceClient, robot: str, word: str) -> ReleaseAnswer:
 async def _answer_of(client: DeviceClient, robot: str) -> ReleaseAnswer:
     while True:
         message = await anext(client.messages)
-        with suppress(ValueError):  # at an earlier release, any client may write this topic
+        with suppress(ValueError):  # another broker lets any client write this topic
             answer = msgspec.json.decode(message.payload, type=ReleaseAnswer)
             if answer.device == robot and not message.retained:
                 return answer

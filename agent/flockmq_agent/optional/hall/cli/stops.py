@@ -97,7 +97,7 @@ async def _ask(target: Target, query: StopsQuery) -> list[StopRecord]:
                         raise NoDevice(printable(answer.problem))
                     return answer.records
     raise NoDevice(
-        f"the broker on {target} does not answer; choose a device of a release after 0.5.0 with --host and --port"
+        f"the broker on {target} does not answer; choose a flockmq device with --host and --port"
     )
 
 

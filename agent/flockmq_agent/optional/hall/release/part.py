@@ -23,7 +23,7 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReleasedEvent
 from flockmq_agent.optional.hall.release.payloads import asks_for_release
 from flockmq_agent.world.floor.cautious import detected_place
-from flockmq_broker.api.errors import CallError, CallFailed, CallTimeout, Refused
+from flockmq_broker.api.errors import CallError, CallTimeout, Refused
 from flockmq_broker.api.mqtt import read_sender
 from flockmq_broker.api.runtime import get_logger
 from flockmq_broker.api.topics import RELEASE_SERVICE, RELEASE_TOPIC, robot_to_release
@@ -80,8 +80,6 @@ class ReleasePart(Part):
             problem = f"{robot} does not answer, and may or may not be released; see `flockmq status`, or {locally}"
         except (CallError, Refused, ValueError) as error:
             problem = f"{robot} was not released ({error}); check its name in `flockmq status`, or {locally}"
-            if isinstance(error, CallFailed) and error.kind == "no-service":
-                problem = f"{robot} runs release 0.6.0 or earlier; {locally}"
         return ReleaseAnswer(robot, problem)
 
     def _on_local(self, message: Delivered, _: object) -> None:

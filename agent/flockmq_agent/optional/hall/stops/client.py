@@ -31,5 +31,5 @@ async def fetch_stops(calls: RpcEndpoint, request: bytes) -> StopsAnswer:
     except (CallError, Refused, ValueError, RecursionError) as error:
         problem = f"does not report its stops ({error}); check it in `flockmq status`"
         if isinstance(error, CallFailed) and error.kind == "no-service":
-            problem = "records no stops; it needs a [[command]], and release 0.7.0, or 0.6.0 with [history]"
+            problem = "records no stops; it needs a [[command]]"
         return StopsAnswer(query, problem=f"{query.device} {problem}")

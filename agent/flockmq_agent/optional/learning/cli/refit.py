@@ -159,12 +159,7 @@ def _print_table(outcome: Outcome, heading: str) -> None:
 def _print_accuracy(outcome: Outcome) -> None:
     """Say what to expect on new inputs, and whose figures say nothing about that."""
     for device, verified in outcome.verified.items():
-        if verified.things is None:
-            print_line(
-                f"the figures of {device} may be too good, since its release uses frames of the same lessons for "
-                "training and testing; upgrade flockmq there"
-            )
-        elif not verified.things:
+        if not verified.things:
             print_line(
                 f"the figures of {device} are too good, since it has too few lessons to hold back whole lessons for "
                 "testing; teach each class several times, with different objects"

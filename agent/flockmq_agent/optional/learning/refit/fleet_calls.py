@@ -53,8 +53,7 @@ async def exchange_with_fleet(
                 reply = await calls.call(device, SERVICE, payload, Reply)
             except NoServiceError:
                 reply = Reply(
-                    refused="it keeps no examples; it needs keep_answers in [ask] or [learn], without refit = false, "
-                    "and a release after 0.8.0"
+                    refused="it keeps no examples; it needs keep_answers in [ask] or [learn], without refit = false"
                 )
             except NoDevice:
                 reply = None

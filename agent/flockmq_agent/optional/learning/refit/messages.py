@@ -83,8 +83,8 @@ class Counted(msgspec.Struct, frozen=True, tag="counted"):
     """Describes the examples that do not count, such as `3 answers are for another version`."""
     teacher_share: _Fraction = 0.0
     """The fraction of its inputs about which the device asks its teacher."""
-    labelled: _Count | None = None
-    """How many of the examples people have labelled; None from release 0.9.0."""
+    labelled: _Count = 0
+    """How many of the examples people have labelled."""
 
     @property
     def examples(self) -> int:
@@ -113,8 +113,8 @@ class Verified(msgspec.Struct, frozen=True, tag="verified"):
     held_back: Annotated[int, Meta(ge=1, le=1_000_000)]
     before: Quality
     after: Quality
-    things: Annotated[float, Meta(ge=0, le=1_000_000)] | None = None
-    """See `Holdout.things`. None from release 0.9.0, which holds back single frames of its lessons."""
+    things: Annotated[float, Meta(ge=0, le=1_000_000)] = 0.0
+    """See `Holdout.things`."""
 
 
 Job: TypeAlias = Count | Fit | Verify

@@ -79,16 +79,8 @@ class Outcome(NamedTuple):
 
     @property
     def labelled_fraction(self) -> float:
-        """The fraction of the examples that people have labelled.
-
-        For a device of release 0.9.0, all examples count as labelled unless it has a teacher.
-        """
-        labelled = sum(
-            (0 if count.teacher_share else count.examples)
-            if count.labelled is None
-            else count.labelled
-            for count in self.counted.values()
-        )
+        """The fraction of the examples that people have labelled."""
+        labelled = sum(count.labelled for count in self.counted.values())
         return min(1.0, labelled / sum(count.examples for count in self.counted.values()))
 
     def accuracy(self) -> Accuracy | None:

@@ -20,8 +20,7 @@ from flockmq_agent.optional.offloading.wire.tensors import PackedTensor, WireTen
 
 INTERFACE_SERVICE: Final = "infer-interface"
 CHANNELS_MARKER: Final = b"needs 0.15.0 "
-"""Precedes the JSON of an interface with `channels`. Releases up to 0.14.0 would ignore that field, and send the
-colours in the wrong order. They cannot read such an answer, so they do not ask the model."""
+"""Only for 0.15.0: it writes this before the JSON of an interface with `channels`, but does not need it."""
 
 
 class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -34,9 +33,9 @@ class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
     classes: Classes | None = None
     detection: Detection = Detection()
     stated: StatedClasses = NOTHING_STATED
-    """What the file of a detector states about its classes. Helpers up to release 0.13.0 do not tell it."""
+    """What the file of a detector states about its classes."""
     own_keys: tuple[str, ...] = ()
-    """See `Draft.own_keys`; likewise."""
+    """See `Draft.own_keys`."""
     channels: ChannelOrder | None = None
 
     @classmethod
@@ -55,7 +54,7 @@ class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def encode(self) -> bytes:
         """Return the answer of the service."""
-        return (CHANNELS_MARKER if self.channels else b"") + msgspec.json.encode(self)
+        return msgspec.json.encode(self)
 
     @property
     def input_info(self) -> TensorInfo:

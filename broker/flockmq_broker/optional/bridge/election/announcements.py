@@ -65,7 +65,7 @@ class GatewayAnnouncement(msgspec.Struct, frozen=True, omit_defaults=True):
     state: Literal["active", "standby", "gone"]
     connected: bool
     behind_ms: Annotated[int, msgspec.Meta(ge=0)] | None = None
-    """Age of the oldest message that the gateway has yet to send; None from releases up to 0.3.0."""
+    """Age of the oldest message that the gateway has yet to send; None if it has gone."""
     sent: ClockRanges = {}
     has_all: bool = False
     """Whether `sent` covers all streams, not only the streams that have advanced recently."""
@@ -73,9 +73,9 @@ class GatewayAnnouncement(msgspec.Struct, frozen=True, omit_defaults=True):
     """The gateway's filters. This field and the next two are included only while it hears another gateway."""
     prefixes: TopicPrefixes = NO_PREFIXES
     term: tuple[int, int] | None = None
-    """The gateway's incarnation, and how often its role has changed in it; None from releases up to 0.4.0."""
+    """The gateway's incarnation, and how often its role has changed in it; None if it has gone."""
     session: SessionAnnouncement | None = None
-    """The state of the gateway's session; None from releases up to 0.4.0."""
+    """The state of the gateway's session; None if it has gone."""
 
 
 _decode: Final = msgspec.json.Decoder(GatewayAnnouncement).decode

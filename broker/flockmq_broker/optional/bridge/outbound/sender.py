@@ -176,8 +176,6 @@ class OutwardForwarder:
         """The task that acknowledges messages by pings, if the broker does not support QoS 1."""
         self._other_active: GatewayAnnouncement | None = None
         """The announcement of the other gateway that is active; None if there is none."""
-        self._other_active_ms = 0
-        """Since when the other gateway has been active, on the monotonic clock."""
         self._pending: dict[str, int] = {}
         """An ordered set of topics whose current retained values are sent next. The dict's values are unused."""
         self._encoder = PublishEncoder()
@@ -293,7 +291,6 @@ class OutwardForwarder:
         if other_active and not self._other_active:
             self.queue.clear()
             self._pending.clear()
-            self._other_active_ms = _now_ms()
             for backlog in self._backlogs:
                 backlog.put_back()
         self._other_active = active
@@ -562,7 +559,7 @@ class OutwardForwarder:
         topic = entry.topic
         if filters.outward_qos(topic) is None:  # the filters have changed
             return True
-        if active and self._is_left_to(active, ticket, backlog):
+        if active and self._is_left_to_active(ticket, backlog):
             return True
         if not (backlog.has_keep and backlog.note_if_too_old(ticket, filters.keep_s(topic))):
             if not entry.has_expired:
@@ -573,16 +570,9 @@ class OutwardForwarder:
             self.send_retained(topic)  # the broker's value is outdated
         return True
 
-    def _is_left_to(
-        self, active: GatewayAnnouncement, ticket: SendTicket, backlog: Backlog
-    ) -> bool:
+    def _is_left_to_active(self, ticket: SendTicket, backlog: Backlog) -> bool:
         """Return whether this standby must not send a message, although the active gateway has not reported it."""
         entry = ticket.entry
-        # Earlier releases do not report progress, so assume that they have sent the message. But they have no `keep`,
-        # so they lack messages from before they became active.
-        predates_active = backlog.has_keep and ticket.logged_ms < self._other_active_ms - SKIPPED_MS
-        if active.behind_ms is None and not predates_active:
-            return True
         if self._filters.is_two_way(entry.topic):
             if entry.retained:
                 return True  # the active gateway gets retained values anyway
@@ -756,10 +746,8 @@ class OutwardForwarder:
 
 def _was_missed_by(ticket: SendTicket, active: GatewayAnnouncement) -> bool:
     """Return whether the active gateway has missed a message, and so will never report it."""
-    if active.behind_ms is None:
-        return True
     since_ms = ticket.fetch.since_ms if ticket.fetch else ticket.logged_ms
-    return active.has_all and _now_ms() - since_ms >= active.behind_ms + SKIPPED_MS
+    return active.has_all and _now_ms() - since_ms >= (active.behind_ms or 0) + SKIPPED_MS
 
 
 def _now_ms() -> int:

@@ -42,8 +42,6 @@ _OPEN_MAX: Final = 8 * QUESTION_WILLS_MAX
 """Maximum open queries (3 MB): enough for 15 neighbours of a lost device, each of which asks for 512 clients."""
 _CONNECTS_MAX: Final = 4_096
 """Maximum clients whose last connect is remembered (0.7 MB): eight times as many as can be connected."""
-_UNKNOWN: Final = LostConnection(0, 0, None)
-"""The lost connection that is assumed for a query of release 0.4.0 or earlier."""
 
 
 class _Query(NamedTuple):
@@ -54,7 +52,7 @@ class _Query(NamedTuple):
     """The id of the query."""
     lost: LostConnection
     client_hash: int
-    """The hash of the client id; 0 if the querying device runs an earlier release."""
+    """The hash of the client id."""
     topic_hash: int
     received_s: float
     """The monotonic time at which the query arrived."""
@@ -101,9 +99,7 @@ class WillQueries:
     def on_notice(self, notice: ClientNotice) -> None:
         """Register and answer another device's queries."""
         now_s = time.monotonic()
-        for at, key in enumerate(notice.gone):
-            hashes = notice.wills[at] if at < len(notice.wills) else (0, 0)
-            lost = notice.lost[at] if at < len(notice.lost) else _UNKNOWN
+        for key, hashes, lost in zip(notice.gone, notice.wills, notice.lost, strict=False):
             self._open.append(_Query(key, notice.query, lost, *hashes, now_s))
             store_newest(self._lost, hashes, None, QUESTION_WILLS_MAX)
         # The answer is sent in a later turn than the query.
