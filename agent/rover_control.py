@@ -9,7 +9,6 @@ Agents from the last release use it too, so its names and arguments must not cha
 
 from __future__ import annotations
 
-import ast
 import asyncio
 import contextlib
 import inspect
@@ -20,11 +19,10 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 __all__ = ["Control"]
@@ -46,6 +44,11 @@ END_S = 5
 EXIT_S = 3
 """How long it then waits for drivers to clean up and for their threads to finish."""
 SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGTSTP]  # the last is Ctrl-Z
+UNDECLARED: Final = (
+    "the agent calls `control.steer`, but has not declared a joystick, so the model could drive before the hand-over; "
+    "add the line `control.steer(0)` before `control.run`, with the arguments for `drive` that stop your rover, "
+    "such as `control.steer((0, 0))` for steering and throttle"
+)
 
 
 class _Command(NamedTuple):
@@ -78,8 +81,7 @@ class Control:
     """Sends the newest command to the motors, and stops them if the next command or a sensor read is overdue.
 
     If the agent has a joystick, `drive` is ignored until `steer(None)` hands over. This applies each time the agent
-    starts or reconnects. A joystick is detected if the agent's code uses `steer` and its rover has a `stick` method.
-    Otherwise, declare it before `run`, by calling `steer` with a command that stops the rover.
+    starts or reconnects. A `stick` method of the rover declares a joystick, and so does a call of `steer` before `run`.
 
     Args:
         rover: The hardware, with the methods `drive` and `stop`. Both are called from the same thread.
@@ -91,8 +93,8 @@ class Control:
         self._ends: list[BaseException | None] = []
         """The errors that make the agent exit, and None for a signal."""
         self._command, self._has_news = _Command(), threading.Event()
-        has_stick = inspect.getattr_static(rover, "stick", None) is not None
-        self._has_joystick = has_stick and _agent_uses_steer()
+        self._has_started = False
+        self._has_joystick = inspect.getattr_static(rover, "stick", None) is not None
         self._awaits_joystick, self._is_steered = self._has_joystick, False
         self._warnings: set[str] = set()
         self._stop_reasons: dict[str, object] = {}
@@ -121,12 +123,16 @@ class Control:
         """Send a joystick command to the motors. It overrides `drive`, and works even if the model's camera has failed.
 
         Call this repeatedly. If the calls stop, the rover stops too. The model never takes over by itself.
+        If no joystick was declared before `run`, this stops the rover and ends the agent.
 
         Args:
             stick: The value for the rover's `drive`, or a list, tuple or array of its arguments. None hands over to
                 the model, and the rover stops until the next `drive`.
         """
-        comes_late = not self._has_joystick and bool(self._command.values)
+        if self._has_started and not self._has_joystick:
+            self.stop()
+            self._ends.append(SystemExit(UNDECLARED))
+            return
         if stick is not None:
             self._is_steered = True
             is_several = isinstance(stick, Iterable) and not isinstance(
@@ -138,11 +144,6 @@ class Control:
             self.stop()
             self._is_steered = False
         self._has_joystick, self._awaits_joystick = True, False
-        if comes_late:
-            self._warn(
-                "the model was allowed to drive before the joystick had handed over; "
-                "before `control.run`, call `control.steer` with a command that stops the rover"
-            )
 
     def _warn(self, text: str) -> None:
         """Print a text once per connection. The motor thread never calls this, because the output may block."""
@@ -226,6 +227,7 @@ class Control:
 
     def run(self, agent: Callable[..., None], *arguments: object) -> None:
         """Run the agent until it returns, a signal arrives or any thread fails. Then stop the motors."""
+        self._has_started = True
         threading.excepthook = lambda failure: self._ends.append(failure.exc_value)
         has_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
         for number in SIGNALS + ([] if has_nohup else [signal.SIGHUP]):
@@ -380,34 +382,3 @@ def _method_of(rover: object, call: Any) -> object:
     if is_bound or getattr(type(rover), getattr(call, "__name__", ""), None) == call:
         return getattr(call, "__func__", call)
     return None
-
-
-def _agent_uses_steer() -> bool:
-    """Return whether the agent's code uses an attribute `steer`. Code that cannot be read is assumed to use it.
-
-    Agents of release 0.14.0 do not declare their joystick, and the model's first command can arrive before they
-    first read it. Until then, only their code tells them apart from agents without a joystick, which must not wait.
-    """
-    try:
-        return any(
-            isinstance(node, ast.Attribute) and node.attr == "steer"
-            for file in _agent_files()
-            for node in ast.walk(ast.parse(file.read_bytes()))
-        )
-    except (OSError, SyntaxError, ValueError):
-        return True
-
-
-def _agent_files() -> Iterator[Path]:
-    """Yield the source files of the main program and of the modules imported from its folder, except installed ones."""
-    main = getattr(sys.modules.get("__main__"), "__file__", None)
-    folder = Path(main).resolve().parent if main else Path.cwd()
-    for module in list(sys.modules.values()):
-        name = inspect.getattr_static(module, "__file__", None)  # does not load a lazy module
-        if isinstance(name, str) and name.endswith(".py"):
-            file = Path(name)
-            is_own = (
-                file.parent.resolve().is_relative_to(folder) and "site-packages" not in file.parts
-            )
-            if name == main or is_own:
-                yield file

@@ -112,6 +112,12 @@ awareness multiplier."""
 DEADLINE_MS: Final = 1_000
 """Maximum age of a reading when its inference starts. An inference message has the same lifetime in the mesh
 (topics.md), so a later result would reach no other device."""
+SENSOR_AGE_MAX_MS: Final = 1_500
+"""Maximum age of a robot's own sensors, as of its pose. A sensor that reports twice a second may miss one reading."""
+FROZEN_MS: Final = 1_400
+"""How long a camera may repeat a frame by default: longer than a second, in which a camera's clock ticks."""
+FROZEN_MS_MAX: Final = 60_000
+"""Maximum `frozen_ms` of a detector's camera. A stream that repeats a frame for longer is opened again."""
 STATE_AGE_MAX_MS: Final = 10_000
 """Maximum age of other devices' state in an inference: three lifetimes of a reading in the mesh, so two readings may be
 lost. The traffic features use state that is at most half as old (optional/junctions/forecast.py). An estimate

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.errors import AgentError, ConfigError
+from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.factories import call_factory
+from flockmq_agent.core.config.own_sensors import frozen_ms_for, sensors_of_robot
+from flockmq_agent.core.config.short_forms import is_camera
 from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.interfaces.sensor import KnowsName, Sensor
 from flockmq_agent.optional_table import require_feature
@@ -15,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.config.tables.sensors import SensorConfig
 
 _REQUIRED_ATTRIBUTES: Final = ("observations", "ttl_ms")
 
@@ -28,7 +32,7 @@ def make_sensors(config: Config, sensor: Sensor | None) -> dict[str, Sensor]:
     sensors: dict[str, Sensor] = {}
     for entry in config.sensors:
         try:
-            created = call_factory(entry.factory, config.device, entry.options, Sensor)
+            created = call_factory(entry.factory, config.device, _options_of(entry, config), Sensor)
         except AgentError as error:
             if not entry.name:
                 raise
@@ -52,6 +56,13 @@ def make_sensors(config: Config, sensor: Sensor | None) -> dict[str, Sensor]:
         sensors[""] = sensor
     check_pictures(sensors)
     return sensors
+
+
+def _options_of(entry: SensorConfig, config: Config) -> dict[str, Any]:
+    """Return a sensor's options. The camera of a robot may not repeat a frame for longer than it may be silent."""
+    if is_camera(entry) and (sensors := sensors_of_robot(config)):
+        return {"frozen_ms": frozen_ms_for(sensors, entry.name or UNNAMED)} | entry.options
+    return entry.options
 
 
 def check_pictures(sensors: Mapping[str, object]) -> None:

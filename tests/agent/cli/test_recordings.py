@@ -9,8 +9,7 @@ import pytest
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-from flockmq.testing import LocalFleet
-from flockmq_agent.cli.commands.messages import live_robots
+from flockmq.testing import LocalFleet, until
 from flockmq_agent.cli.commands.messages.message_line import MessageLine, MessageProperties, encoded
 from flockmq_agent.cli.commands.messages.record import record
 from flockmq_agent.cli.commands.messages.recording import HEADER, open_recording
@@ -123,15 +122,17 @@ def test_refused_messages_are_reported_and_left_out(target, tmp_path):
 
 
 @pytest.mark.slow
-def test_pose_is_replayed_where_no_robot_would_act_on_it(target, tmp_path, monkeypatch):
-    monkeypatch.setattr(live_robots, "LISTEN_S", 0.05)
+def test_pose_is_replayed_for_a_test_device(target, tmp_path):
     pose = {"topic": "cart/pose", "payload": '{"x_m": 1, "y_m": 2, "heading_deg": 0}'}
     path = written(tmp_path / "cart", json.dumps(json.loads(LINE) | pose).encode() + b"\n")
-    assert output_of("messages", "replay", path, "-p", target.port) == "published 1 message\n"
+    assert (
+        output_of("messages", "replay", path, "-p", target.port, "--live")
+        == "published 1 message\n"
+    )
 
 
 @pytest.mark.slow
-async def test_robot_gets_live_data_only_below_a_prefix(tmp_path):
+def test_live_data_is_published_only_below_a_prefix(target, tmp_path):
     def line(topic, payload="1", **more):
         return (
             json.dumps(json.loads(LINE) | {"topic": topic, "payload": payload} | more).encode()
@@ -149,34 +150,39 @@ async def test_robot_gets_live_data_only_below_a_prefix(tmp_path):
         line("flock/v1/home/resources/r2", '{"commands": [{"topic": "r2/speed"}]}'),
         line("flock/v1/home/sensor/r1/pose", '{"x_m": 1, "y_m": 2, "heading_deg": 0}'),
         line("flock/v1/home/tracks/r1/lidar"),
+        line("flock/v1/home/inference/r1/drive"),
         line("local/flockmq/scan/lidar", "[]"),
         line("local/flockmq/release"),
         line("flat", properties={"user": [["lease", "a year"]]}),
     )
-    command = {
-        "topic": "speed",
-        "input": {"nearest": []},
-        "curve": [[1, 0], [4, 1]],
-        "fallback": 0,
-        "safe": "low",
-    }
-    async with LocalFleet() as fleet:
-        robot = await fleet.add_device(
-            {"device": "r3", "floor": {"pose": [0, 0, 0]}, "command": [command]}
-        )
-        replay = "messages", "replay", path, "-p", robot.port
-        shown = (await asyncio.to_thread(run_cli, *replay)).out.splitlines()
-        assert (
-            await asyncio.to_thread(output_of, *replay, "--prefix", "lab")
-            == "published 9 messages\n"
-        )
-    assert shown[:4] == [
+    replay = "messages", "replay", path, "-p", target.port
+    shown = run_cli(*replay).out.splitlines()
+    assert output_of(*replay, "--prefix", "lab") == "published 10 messages\n"
+    assert shown[:5] == [
         "published 1 message",
         "skipped 3 commands, first r1/speed",
         "skipped 1 pose, first flock/v1/home/sensor/r1/pose",
         "skipped 1 floor report, first flock/v1/home/tracks/r1/lidar",
+        "skipped 1 result, first flock/v1/home/inference/r1/drive",
     ]
     assert shown[-1].startswith("3 messages refused")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_robot", [True, False])
+async def test_no_message_is_replayed_into_a_fleet_with_a_robot(tmp_path, has_robot):
+    path = written(tmp_path / "sonar", LINE)
+    command = {"topic": "speed", "input": {"nearest": []}, "curve": [[1, 0], [4, 1]], "fallback": 0}
+    tables = {"floor": {"pose": [0, 0, 0]}, "command": [command]} if has_robot else {}
+    async with LocalFleet() as fleet:
+        desk = await fleet.add_device({"device": "desk"})
+        await fleet.add_device({"device": "r3"} | tables)
+        await until(lambda: desk.world.resources("r3"), "the other device")
+        told = await asyncio.to_thread(run_cli, "messages", "replay", path, "-p", desk.port)
+    if has_robot:
+        assert_one_line(told, "add --prefix")
+    else:
+        assert told.out == "published 1 message\n"
 
 
 @pytest.mark.slow

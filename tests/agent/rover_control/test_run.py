@@ -235,3 +235,24 @@ def test_sensors_error_that_nobody_catches_stops_the_rover_and_the_process(agent
     done = run_agent(agent)
     assert (done.returncode, done.stdout) == (1, "stop\nstop\n")
     assert "OSError: glitch" in done.stderr
+
+
+@pytest.mark.parametrize("stick", [2, None])
+def test_undeclared_joystick_stops_the_rover_and_ends_the_agent(run, control, stick):
+    async def story():
+        control.steer(stick)
+        control.drive(3)
+
+    with pytest.raises(SystemExit, match=r"add the line `control.steer\(0\)` before"):
+        run(story)
+    assert set(control.rover.commands) == {"stop", (1,)}
+    assert control.rover.commands[-1] == "stop"
+
+
+def test_steering_before_the_run_declares_a_joystick(run, control):
+    async def story():
+        control.steer(2)
+        await until(lambda: (2,) in control.rover.commands, "the joystick's command")
+
+    control.steer(None)
+    run(story, returns=True)

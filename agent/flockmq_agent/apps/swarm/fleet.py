@@ -14,7 +14,6 @@ from flockmq_agent.apps.demo.ports import HOST
 from flockmq_agent.apps.swarm.layout import SITE, dials
 from flockmq_agent.core.config.device_config import UsersConfig
 from flockmq_agent.core.config.swarm_folder import SETTINGS
-from flockmq_agent.inference.local.requires_advice import Advice, advise_requires
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -61,8 +60,6 @@ class SwarmFleet(OperatedFleet):
         """The site and the models of the settings that the devices have."""
         self.left_out: list[str] = []
         """The keys of `rover.toml` that the devices do not get."""
-        self.advice: list[Advice] = []
-        """The risks in those settings."""
         self.needs_logins = False
         """Whether `[users]` keeps out an agent that does not log in."""
         self.configure()
@@ -81,7 +78,6 @@ class SwarmFleet(OperatedFleet):
         if config.users is not None:  # a device would seek the file in its temporary folder
             file = settings["users"].get("file", UsersConfig().file)
             settings["users"]["file"] = str(self._folder.path / file)
-        self.advice = advise_requires(config)
         self._copy.mkdir(exist_ok=True)
         _write_toml(self._copy / SETTINGS, settings)
         for rover in self._ports:

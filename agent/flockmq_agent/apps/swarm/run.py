@@ -91,8 +91,6 @@ class _LiveSwarm:
                     "With [users], agent.py must log in too: give its MQTT client the username and password of a "
                     "user with the role device."
                 )
-            for advice in self._fleet.advice:
-                write_line(f"Warning: {advice.what}; {advice.do}")
             try:
                 await self._launcher.run(
                     self._follow_edits, self._show_devices, self._serve_buttons

@@ -9,7 +9,7 @@ from itertools import chain, pairwise
 from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta
-from msgspec.structs import replace
+from msgspec.structs import force_setattr, replace
 
 from flockmq_agent.contract.payloads.command import TOPIC_CHARACTERS_MAX
 from flockmq_agent.contract.payloads.floor import KINDS_MAX, Kind
@@ -152,11 +152,13 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     """The ground that recent scans must cover, by whichever observers, for a result to be used. Without it, a
     result is as old as the covered ground within the range of its inputs, and ground that nobody has ever covered
     slows no robot."""
-    safe: Literal["low", "high", "zero"] | None = None
+    safe: Literal["low", "high", "zero", False] | None = None
     """The direction in which values are safer. With it, losing knowledge never moves the value the other way. The
     safest value is `min` for `low` (a speed limit), `max` for `high` (a brake), and 0 for `zero` (a velocity with a
     sign). A model with features in Python, or without inputs from the map, may have forgotten why it stopped. So
-    its command only gets safer while evidence is missing."""
+    its command only gets safer while evidence is missing. A curve over a distance implies the direction of its first
+    point. Any other command must have this key, unless its fallback is 0. With false, a failure always sets the
+    fallback, which suits a fan or a steering angle."""
     input: str | NearestConfig | None = None
     """What `curve` takes: the distance to the nearest object, or a path such as `floor/hall/zones.press.person`. True
     is 1, and false is 0."""
@@ -166,6 +168,18 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     """Commands for a machine that does not accept a numeric value."""
     rise_per_s: Annotated[float, Meta(gt=0)] | None = None
     """By how much the value may become less safe in a second. It always becomes safer at once. It needs `safe`."""
+
+    def __post_init__(self) -> None:
+        """Take the safe direction from a curve over a distance, whose first result is for the nearest object."""
+        results = [result for _, result in self.curve]
+        if self.safe is not None or not self.takes_distance or len(set(results)) < 2:
+            return
+        if results[0] == min(results) >= 0:
+            force_setattr(self, "safe", "low")
+        elif abs(results[0]) == min(map(abs, results)):
+            force_setattr(self, "safe", "zero")
+        elif results[0] == max(results):
+            force_setattr(self, "safe", "high")
 
     @property
     def takes_distance(self) -> bool:
@@ -195,6 +209,16 @@ class ModelCommandConfig(ConfigTable, frozen=True):
 def fill_payload(template: str, counter: int, timestamp: str) -> str:
     """Return a payload of `[command.pause]` with its placeholders filled."""
     return template.replace("{counter}", str(counter)).replace("{timestamp}", timestamp)
+
+
+def unsafe_fallback(command: ModelCommandConfig) -> str:
+    """Return why a failure could make a command's machine faster than it was, and the remedy; empty if it cannot."""
+    if command.safe is not None or command.fallback == 0:
+        return ""
+    return (
+        f"a failure would set {command.fallback:g}, even for a robot that has stopped for somebody; "
+        'add safe = "zero" for a speed, or safe = false if the fallback is always safe, as for a fan'
+    )
 
 
 def curve_warning(command: ModelCommandConfig) -> str:
@@ -284,7 +308,7 @@ def _input_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> I
 def _reach_problems(command: ModelCommandConfig) -> Iterator[str]:
     reach = command.watched.reach if command.watched else False
     for key, value in (("reach in watched", reach), ("rise_per_s", command.rise_per_s)):
-        if value and command.safe is None:
+        if value and not command.safe:
             yield f'{key} needs to know which values are safer; add safe = "low" for a speed'
     if reach is True and not command.takes_distance:
         yield (
@@ -304,7 +328,7 @@ def _reach_problems(command: ModelCommandConfig) -> Iterator[str]:
 def _pause_problems(command: ModelCommandConfig) -> Iterator[str]:
     if (pause := command.pause) is None:
         return
-    if command.safe is None:
+    if not command.safe:
         yield '`pause` needs `safe`, so that a failure never resumes the machine; add safe = "low" for a speed'
     yield from (f"pause: {problem}" for problem in _topic_problems(pause.topic))
     risk = command.risk

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 NO_RESULT_S: Final = 20.0
 """Time for which a model may wait for an input, or give no result: enough for others to start. An estimate."""
 REQUIRED_S: Final = 5.0
-"""The same for a source in `requires`. It is shorter, since a rover stands meanwhile. An estimate."""
+"""The same for a required source. It is shorter, since a rover stands meanwhile. An estimate."""
 ALONE_S: Final = 10.0
 """How long a missing connection is tolerated. The estimate is longer than a neighbour's restart, and shorter than the
 30 s after which Docker gives up by default."""
@@ -337,8 +337,7 @@ def _models(report: DeviceReport) -> Iterator[ProblemFinding]:
     elif report.worker.lacks_required:
         yield ProblemFinding(
             "model", f"model {report.follows} gives no results", report.worker.problem,
-            'check that sensor, and its entry in `requires` of [model], such as "{device}/front"; results resume '
-            "automatically", about="results", after_s=REQUIRED_S,
+            "check that sensor; results resume automatically", about="results", after_s=REQUIRED_S,
         )  # fmt: skip
     elif report.worker.problem:
         # Without readings, their sensor may just not have started yet.

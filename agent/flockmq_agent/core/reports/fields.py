@@ -127,7 +127,7 @@ class WorkerStatus(msgspec.Struct, frozen=True):
     is_misconfigured: bool = False
     """Whether the settings cause `problem`, so that no reading can end it."""
     lacks_required: bool = False
-    """Whether `problem` is about an observer or reading in `requires` of `[model]`."""
+    """Whether `problem` is about a source that the model requires."""
 
 
 class SensorState(msgspec.Struct, frozen=True):

@@ -39,7 +39,9 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.local.picture_input import PictureSource
+    from flockmq_agent.world.evidence.deadline import Deadline
     from flockmq_agent.world.evidence.floor_basis import FloorBasis
+    from flockmq_agent.world.evidence.own_sources import OwnSources
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.api.topics import Delivered
@@ -169,6 +171,10 @@ class InputAdapter(ABC):
     @abstractmethod
     def compare(self, info: ModelInfo, replaced: ModelInfo | None) -> InputFit:
         """Return how the present inputs fit the model `info`, compared with the model that it replaces."""
+
+    @abstractmethod
+    def deadlines(self, own: OwnSources, now_ns: int) -> Iterable[Deadline]:
+        """Return the deadline of each source of this device that feeds the running version."""
 
     def use(self, running: ModelInfo) -> None:  # noqa: B027 - optional
         """Follow the inputs of the version that runs from now on."""

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -48,12 +49,21 @@ class PictureSource:
         self.picture: Array | None = None
         """The newest picture, RGB of shape (height, width, 3)."""
         self.captured_ns = 0
+        self.examined_ns = 0
+        """When the last frame was taken in which a detector has looked for objects."""
+        self.source_name = self.config.objects if isinstance(self.config, ObjectsInput) else name
+        """The name by which `sensor_age_max_ms` refers to the source."""
         self.original: Original | None = None
         """The source image of `picture`, before resizing; None unless the device also asks other models."""
         self.takes_objects = isinstance(self.config, ObjectsInput)
         self.object: DetectedObject | None = None
         """The object that the picture shows, if the input takes `objects`."""
         self.rest_ms = 0 if isinstance(self.config, ObjectsInput) else self.config.rest_ms
+
+    @property
+    def newest_ns(self) -> float:
+        """When the source's newest frame was taken; minus infinity before the first."""
+        return max(self.captured_ns, self.examined_ns) or -math.inf
 
     def layout_for(self, tensor: TensorInfo) -> PictureLayout:
         """Return the layout in which an input takes pictures. Raises InputRefused if it takes none."""

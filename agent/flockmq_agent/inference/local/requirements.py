@@ -1,7 +1,7 @@
 """Decides whether the device's own model may give results, and tells its agents when it lacks a required source.
 
-With `requires` of `[model]`, a device whose own sensors fail does not rely on those of others. A model that moves a
-robot also requires its own pictures, since its other inputs would keep it running on the last one.
+A model that moves a robot requires all sources of its own device (`world/evidence/own_sources.py`), since its other
+inputs would keep it running without them. Any model also requires what `requires` of `[model]` lists.
 """
 
 from __future__ import annotations
@@ -12,22 +12,26 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.local_topics import MODEL_CAUSE
+from flockmq_agent.contract.text.names import UNNAMED
+from flockmq_agent.core.config.own_sensors import limit_line
 from flockmq_agent.core.config.tables.requires import required_names
 from flockmq_agent.core.parts.events import StopEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.evidence.floor_basis import FloorBasis
+from flockmq_agent.world.evidence.own_sources import OwnSensors, OwnSources
 from flockmq_agent.world.evidence.required_sources import Requires
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from flockmq_agent.core.config.tables.models import ModelConfig
     from flockmq_agent.inference.local.input_adapter import FilledInput, InputAdapter
+    from flockmq_agent.world.evidence.deadline import Deadline
     from flockmq_agent.world.floor.ground import Need
     from flockmq_agent.world.reducer import World
 
 CHECK_S: Final = 0.25
-"""Interval at which `requires` is checked between two runs, since no message announces that a source has expired."""
+"""Interval at which the sources are checked between two runs, since no message announces that a source has expired."""
 FREQUENT: Final = 5
 MINUTE_S: Final = 60.0
 """This many stops within a minute are a problem, even if each is too short to be one, as for a command."""
@@ -41,6 +45,7 @@ class ModelRequirements:
     Args:
         config: `[model]` of device.toml.
         frame: That of the device's `[floor]`, if it has one.
+        sensors: Those of the robot that the model moves; None if it moves none.
         world: The device's world.
         blind_cameras: The state of each blind camera of this device.
         inputs: The model's inputs.
@@ -52,6 +57,7 @@ class ModelRequirements:
         self,
         config: ModelConfig,
         frame: str | None,
+        sensors: OwnSensors | None,
         world: World,
         blind_cameras: Mapping[str, str],
         inputs: InputAdapter,
@@ -61,6 +67,7 @@ class ModelRequirements:
         self._world, self._inputs, self._is_running, self._emit = world, inputs, is_running, emit
         self._names = required_names(config.requires, world.device)
         self._requires = Requires(self._names, config.state_age_max_ms, frame, world, blind_cameras)
+        self._own = sensors and OwnSources(sensors, world, blind_cameras, limit_line)
         self._needs: tuple[Need, ...] = ()
         """What the last input has read from the floor."""
         self.blind_picture = ""
@@ -73,7 +80,7 @@ class ModelRequirements:
 
     async def run(self) -> None:
         """Keep the stop signal up to date, until cancelled."""
-        while self._names or self._inputs.picture:
+        while self._names or self._own:
             self.check()
             await asyncio.sleep(CHECK_S)
 
@@ -123,7 +130,7 @@ class ModelRequirements:
     def missing(self) -> str:
         """Describe the first required source that is missing now; empty if there is none."""
         if not self._names:
-            return ""
+            return self._missing_own(())
         world, now_ns = self._world, time.monotonic_ns()
         own = world.floor_state.own_pose
         return self._missing_from(
@@ -131,7 +138,24 @@ class ModelRequirements:
         )
 
     def _missing_from(self, basis: FloorBasis) -> str:
-        for deadline in self._requires.sources(basis, basis.at_ns).deadlines:
+        named = self._requires.sources(basis, basis.at_ns).deadlines if self._names else ()
+        for deadline in named:
             if deadline.has_passed(basis.at_ns):
                 return f"`requires` is not met: {deadline.why}"
-        return ""
+        return self._missing_own(named)
+
+    def _missing_own(self, named: Sequence[Deadline]) -> str:
+        """Describe the first of a robot's own sources that is missing. `named` has the deadlines of `requires`."""
+        if self._own is None or self._lacking_picture or not self._is_running():
+            return ""
+        now_ns = time.monotonic_ns()
+        deadlines = list(self._inputs.deadlines(self._own, now_ns))
+        for name, entry in zip(self._names, named, strict=True):
+            device, _, sensor = name.partition("/")
+            if device == self._world.device:
+                deadlines.append(
+                    self._own.of_source(
+                        sensor or UNNAMED, entry.evidence, entry.measured_ns, now_ns
+                    )
+                )
+        return next((one.why for one in deadlines if one.has_passed(now_ns)), "")

@@ -18,16 +18,19 @@ from flockmq_agent.inference.models.rollout.input_fit import (
     WRONG_SHAPE,
     InputFit,
 )
+from flockmq_agent.world.floor.ground import EVERYWHERE, Need
 from flockmq_broker.api.runtime import reason_of
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.interfaces.features import Features, GivesInputs
     from flockmq_agent.core.interfaces.sensor import Observation
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.local.input_adapter import AdapterContext
+    from flockmq_agent.world.evidence.deadline import Deadline
+    from flockmq_agent.world.evidence.own_sources import OwnSources
 
 NEEDS_NAMES: Final = "the model takes text, so the features need inputs() instead of fill()"
 COMPARISONS_MAX: Final = 5
@@ -58,6 +61,12 @@ class UserFeatures(InputAdapter):
     def reads(self, topic: str) -> bool:
         """Return True for every topic below `flock/`, since a user's features may read anything in the world."""
         return topic.startswith("flock/")
+
+    def deadlines(self, own: OwnSources, now_ns: int) -> Iterator[Deadline]:
+        """Yield the deadlines of all sensors of this device, since a user's features may read anything."""
+        yield from own.of_observers([Need("", EVERYWHERE, frozenset())], now_ns)
+        yield from own.of_paths(self.paths, now_ns)
+        yield from own.of_all_sensors(now_ns)
 
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the features, and trigger the model unless they ignore it."""

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.limits import FROZEN_MS_MAX
 from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.config.tables.camera_keys import CameraKeys, FramesPerS, Points, Side
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
@@ -115,11 +116,11 @@ class Options(CameraKeys, frozen=True):
     long. Mask anything that keeps changing, such as a clock."""
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 1_000
     """Maximum age of a frame when the model becomes free; older frames are skipped."""
-    frozen_ms: Annotated[int, Meta(ge=100, le=60_000)] | None = None
+    frozen_ms: Annotated[int, Meta(ge=100, le=FROZEN_MS_MAX)] | None = None
     """How long a camera may repeat the same frame before it counts as frozen; default: 1,400, or 20,000 for a video
-    with timestamps. An encoder may repeat a still scene until its next key frame. To detect a frozen stream sooner, set
-    the camera to send a key frame every second, and write 1400. A higher value also lets the camera send nothing for
-    that long. A clock in the image hides a frozen scene unless you mask it."""
+    with timestamps, except on a robot. An encoder may repeat a still scene until its next key frame, so set a robot's
+    camera to send one every second. A higher value also lets the camera send nothing for that long. A clock in the
+    image hides a frozen scene unless you mask it."""
     view_checked: Annotated[str, Meta(max_length=64)] = ""
     """Any text, such as a date. Change it to confirm that the calibration still fits the camera's current view."""
     approaches: Annotated[

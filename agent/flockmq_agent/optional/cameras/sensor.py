@@ -28,6 +28,7 @@ from weakref import WeakSet
 from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.limits import FROZEN_MS
 from flockmq_agent.contract.payloads.problem import BAD, NOTE
 from flockmq_agent.core.interfaces.sensor import IMPAIRED, UNNAMED, Observation, SensorReport
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -52,7 +53,7 @@ from flockmq_agent.optional.cameras.setting import overridden
 from flockmq_agent.optional.cameras.sight.blindness import Blindness
 from flockmq_agent.optional.cameras.sight.check import SightCheck
 from flockmq_agent.optional.cameras.sight.faults import NO_DETECTOR, TOO_SLOW
-from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS, allowed_pause_ms
+from flockmq_agent.optional.cameras.sight.repeats import allowed_pause_ms
 from flockmq_agent.optional.cameras.sight.view_file import ViewFile
 from flockmq_agent.optional.cameras.tracking.lens import Lens
 from flockmq_agent.optional.cameras.tracking.tracker import WEAK_FRACTION
@@ -425,7 +426,7 @@ class CameraSensor:
         if self._options.is_placed:
             interval_s = min(gap_ns, self._blindness.arrivals.interval_max_ns) / 1e9
             wait_s = max(
-                (self._options.frozen_ms or PAUSE_MS) / 1e3, STOPPED_INTERVALS * interval_s
+                (self._options.frozen_ms or FROZEN_MS) / 1e3, STOPPED_INTERVALS * interval_s
             )
             self._stall = asyncio.get_running_loop().call_later(wait_s, self._on_stall)
 

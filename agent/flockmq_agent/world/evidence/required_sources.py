@@ -133,12 +133,17 @@ class Requires:
         return ""
 
 
-def _flaw_of(observer: Observing, basis: FloorBasis) -> str:
-    """Return why an observer's scan is of no use to a model; empty if it is."""
+def flaw_of_scan(observer: Observing) -> str:
+    """Return why an observer's scan cannot show that an area is empty; empty if it can."""
     if observer.report.is_partial:
         return f"{observer.name} cannot see, or its scans have objects that were refused or have no position"
-    if observer.is_blind:
-        return f"{observer.name} no longer reports which area it covers"
+    return f"{observer.name} no longer reports which area it covers" if observer.is_blind else ""
+
+
+def _flaw_of(observer: Observing, basis: FloorBasis) -> str:
+    """Return why an observer's scan is of no use to a model; empty if it is."""
+    if flaw := flaw_of_scan(observer):
+        return flaw
     takes_all = not basis.moments or not all(need.kinds for need in basis.moments)
     if takes_all or any(map(observer.detects, basis.kinds)):
         return ""

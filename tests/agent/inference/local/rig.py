@@ -132,10 +132,10 @@ class Follower:
 class Rig:
     """The model `m` of the device `pi`, with these features and keys of `[model]`. It runs within `async with`.
 
-    `running` is the model that runs as version 1 from the start; None for none.
+    `running` is the model that runs as version 1 from the start; None for none. With `sensors`, it moves a robot.
     """
 
-    def __init__(self, features=None, running=model(), **keys):
+    def __init__(self, features=None, running=model(), sensors=None, **keys):
         self.world, self.worker, self.follower = World(SITE, "pi"), SummingWorker(), Follower()
         self.published, self.events, self._clocks = [], [], count()
         self.consumers = Consumers(SimpleNamespace(rule=(), command=(), model=None), "m")
@@ -153,7 +153,13 @@ class Rig:
         ):
             config = ModelConfig(name="m", **keys)
             self.own = pipeline.OwnModel(
-                local_device, config, self.world, models, self.events.append, self.consumers
+                local_device,
+                config,
+                self.world,
+                models,
+                self.events.append,
+                self.consumers,
+                sensors=sensors,
             )
         if running is not None:
             self.activate(running)

@@ -8,7 +8,6 @@ from flockmq_agent.core.config.device_config import load
 from flockmq_agent.optional.hall.cli.safety_settings import check_safety_settings
 from flockmq_agent.optional.hall.demo.fleet import FILES
 from sim.loop.robot_file import FILE
-from tests.support.paths import DATA
 from tests.support.program import device_toml
 
 BODY = 'body = { kind = "robot" }'
@@ -42,7 +41,7 @@ fallback = 0.2
     ("changes", "warnings"),
     [
         ({}, []),
-        ({SAFE: ""}, ["which values are safe"]),
+        ({SAFE: ""}, ["a failure would set 0.2"]),
         ({WATCHED: ""}, ["does not require watched ground"]),
         ({NEAREST: "[{ nearest = 4, range_m = 6 }]"}, ["inputs.near has no sector"]),
         ({"180": "360"}, []),
@@ -52,8 +51,8 @@ fallback = 0.2
         ({SOLID: ""}, ["range_m of lidar"]),
         ({SOLID: f"{SOLID}\nwalls = [[5, 0], [9, 0], [9, 9]]"}, ["5.0 m outside of the walls"]),
         ({SOLID: "walls = [[0, 0], [9, 0], [9, 9]]"}, []),
-        ({SAFE: "", "0.2": "2"}, ["which values are safe", "above max"]),
-        ({SAFE: "", "0.2": "0"}, ["which values are safe", "below min"]),
+        ({SAFE: "", "0.2": "2"}, ["a failure would set 2", "above max"]),
+        ({SAFE: "", "0.2": "0"}, ["below min"]),
         ({"0.2": "0"}, []),
         ({'"pose"': "[5, 5, 0]", BODY: "", WATCHED: "", NEAREST: "{ nearest = 4 }"}, []),
         ({NEAREST: '"sensor/a/gap/m"', BODY: "", WATCHED: ""}, []),
@@ -70,16 +69,15 @@ def test_missing_guard_is_a_warning(tmp_path, changes, warnings):
         assert warning in finding.what
 
 
-def test_doctor_shows_the_recommendation_and_does_not_fail(tmp_path):
+def test_doctor_shows_the_line_without_which_the_device_does_not_start(tmp_path):
     findings = list(check_device_toml(device_toml(tmp_path, GUARDED.replace(SAFE, ""))))
-    assert any('safe = "low"' in each.advice for each in findings)
-    assert {each.state for each in findings} == {"ok", "warn"}
+    assert ['safe = "zero"' in each.advice for each in findings if each.state == "missing"] == [
+        True
+    ]
 
 
 @pytest.mark.slow
-def test_file_of_a_release_gets_only_warnings_and_the_demo_none_once_it_has_its_hall(tmp_path):
-    findings = check_safety_settings(load(DATA / "release-0.5.0" / "device.toml"))
-    assert {each.state for each in findings} == {"warn"}
+def test_demo_gets_no_warning_once_it_has_its_hall(tmp_path):
     robot = replace(load(FILES / "robot-1.toml"), state=str(tmp_path))
     (finding,) = check_safety_settings(robot)
     assert "flockmq hall set" in finding.advice

@@ -161,18 +161,8 @@ def test_rover_stands_until_it_has_a_detector(my_swarm):
         poll_until(lambda: report(swarm.port)["forecast"], bool)
 
 
-def test_swarm_run_and_doctor_advise_requires(my_swarm):
-    requires = 'requires = ["{device}/front"]'
-    edit(my_swarm / "rover.toml", requires, "")
-    with own_swarm(my_swarm, "--devices", 1) as swarm:
-        assert requires in swarm.read("Publishing")
-    (my_swarm.parent / "device.toml").write_text('device = "r1"\nswarm = "my-swarm"')
-    assert requires in " ".join(flockmq("doctor", cwd=my_swarm.parent).out.split())
-
-
 async def test_camera_without_measures_is_a_problem(my_swarm):
     edit(my_swarm / "rover.toml", "height_m = 0.3\ntilt_deg = 0\n", "")
-    edit(my_swarm / "rover.toml", 'requires = ["{device}/front"]', "")
     async with LocalSwarm(my_swarm, devices=1) as swarm:
         await swarm.publish_model("1")
         await until_problem(swarm, "r1", "the model does not get what the camera front sees")

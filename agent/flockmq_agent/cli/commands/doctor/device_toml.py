@@ -31,7 +31,6 @@ from flockmq_agent.core.problems.report_problems import report_problems
 from flockmq_agent.fleet.network.ports import is_taken, with_free_ports
 from flockmq_agent.inference.engine.edge_tpu.hardware import find_accelerators
 from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY_REMEDY
-from flockmq_agent.inference.local.requires_advice import advise_requires
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
 from flockmq_agent.optional_table import load_hooks
@@ -118,7 +117,6 @@ def check_device_toml(path: Path, *, with_running_problems: bool = True) -> Iter
         except FactoryFailed as error:
             yield Finding("missing", f"features: {error}")
         yield from check_stored_model(config, model)
-        yield from (Finding("warn", *advice) for advice in advise_requires(config))
         yield check_models(model.directory)
     for check in load_hooks("doctor checks"):
         yield from check(config)

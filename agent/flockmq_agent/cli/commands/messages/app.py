@@ -91,15 +91,23 @@ def replay(
         str | None,
         typer.Option(help="Prefix for all topics: lab turns home/lamp into lab/home/lamp."),
     ] = None,
+    live: Annotated[
+        bool,
+        typer.Option(
+            "--live",
+            help="Publish everything on its original topic, for a test device. Robots act on these messages.",
+        ),
+    ] = False,
 ) -> None:
     """Publish recorded messages again, with their original timing.
 
-    Without --prefix, commands, poses and floor reports are skipped if the fleet has robots, which would act on them.
+    A fleet with robots accepts a replay only with --prefix or --live. Elsewhere, results, commands, poses and floor
+    reports are skipped without one of these.
     The exit status is 1 if the device refused any message, for example on a topic that only devices may publish to.
     """
     from flockmq_agent.cli.commands.messages.replay import replay as do_replay
 
-    if not run_async(do_replay(connection.target(), file, speed, prefix)):
+    if not run_async(do_replay(connection.target(), file, speed, prefix, is_live=live)):
         raise typer.Exit(1)
 
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.commands.messages.message_line import MessageLine
 
 _LEASE: Final = re.compile(r"[0-9]{7} [0-9]{15} ")
-_FLOOR_CLASSES: Final = frozenset({"tracks", "landmark", "floor"})
+_FLOOR_CLASSES: Final = frozenset({"tracks", "landmark", "floor", "obstacle"})
 
 
 class _Command(msgspec.Struct):
@@ -27,7 +27,7 @@ class _CommandList(msgspec.Struct):
     exclusive: dict[str, str] = {}
 
 
-def command_topics(payload: bytes | str) -> set[str]:
+def _command_topics(payload: bytes | str) -> set[str]:
     """Return the topics of the commands that a message on `resources/` or `commands/` names."""
     try:
         named = msgspec.json.decode(payload, type=_CommandList)
@@ -37,25 +37,27 @@ def command_topics(payload: bytes | str) -> set[str]:
 
 
 class LiveData:
-    """Finds the commands, poses and floor reports of one recording."""
+    """Finds the results, commands, poses and floor reports of one recording."""
 
     def __init__(self) -> None:
         self._command_topics: set[str] = set()
 
-    def _learn(self, message: MessageLine) -> None:
+    def learn(self, message: MessageLine) -> None:
         """Note the topics of commands that a message reveals. A fallback or a will can be told only by its topic."""
         user = message.properties.user if message.properties else ()
         if any(name == "lease" and _LEASE.match(value) for name, value in user):
             self._command_topics.add(message.topic)
         elif classify(message.topic).name in {"resources", "commands"}:
-            self._command_topics |= command_topics(message.payload)
+            self._command_topics |= _command_topics(message.payload)
 
     def kind_of(self, message: MessageLine) -> str:
         """Return what kind of live data a message is; empty if it is none."""
-        self._learn(message)
+        self.learn(message)
         if message.topic in self._command_topics:
             return "command"
-        if classify(message.topic).name in _FLOOR_CLASSES:
+        if (name := classify(message.topic).name) == "inference":
+            return "result"
+        if name in _FLOOR_CLASSES:
             return "floor report"
         # On any topic and at any depth, since an MQTT sensor may make a reading of it.
         is_pose = all(key in message.payload for key in ('"x_m"', '"y_m"', '"heading_'))

@@ -2,8 +2,8 @@
 
 Messages that the device refuses are counted and skipped. Without a prefix, this includes all messages on topics that
 only devices may write. The recorded device's messages on `local/flockmq/` are skipped too, or the target would appear
-to be that device, and take old scans for new ones. In a fleet with robots (`live_robots.py`), commands, poses and floor
-reports (`live_data.py`) are published only below a prefix.
+to be that device, and take old scans for new ones. Results, commands, poses and floor reports (`live_data.py`) are
+published only below a prefix, or with `--live`. In a fleet with robots (`live_robots.py`), that holds for all messages.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.cli.commands.messages.gaps import MARK_TOPICS
 from flockmq_agent.cli.commands.messages.live_data import LiveData
-from flockmq_agent.cli.commands.messages.live_robots import LiveRobots
+from flockmq_agent.cli.commands.messages.live_robots import may_have_robots
 from flockmq_agent.cli.commands.messages.message_line import encoded
 from flockmq_agent.cli.commands.messages.recording import open_recording
 from flockmq_agent.cli.commands.pub.pub import check_payload, check_topic
@@ -36,15 +36,14 @@ if TYPE_CHECKING:
 
 UNACKNOWLEDGED_MAX: Final = 20
 """Maximum messages in flight; the same window as paho's."""
+_REMEDY: Final = "add --prefix lab to publish them on other topics, or --live for a test device that moves nothing"
 
 
 class Replay:
     """Publishes messages in their order, and counts those that are refused or skipped."""
 
-    def __init__(
-        self, client: DeviceClient, live_data: LiveData | None, robots: LiveRobots
-    ) -> None:
-        self._live_data, self._robots = live_data, robots
+    def __init__(self, client: DeviceClient, live_data: LiveData | None) -> None:
+        self._live_data = live_data
         self._skipped: Counter[str] = Counter()
         self._first_skipped: dict[str, str] = {}
         """The first topic of each kind of live data."""
@@ -57,8 +56,7 @@ class Replay:
 
     async def publish(self, topic: str, message: MessageLine) -> None:
         """Publish a message; wait only if the window of unacknowledged messages is full."""
-        kind = self._live_data.kind_of(message) if self._live_data else ""
-        if kind and await self._robots.are_there():
+        if self._live_data and (kind := self._live_data.kind_of(message)):
             self._skipped[kind] += 1
             self._first_skipped.setdefault(kind, printable(topic))
             return
@@ -81,7 +79,7 @@ class Replay:
         for kind, count in self._skipped.items():
             yield f"skipped {count_of(count, kind)}, first {self._first_skipped[kind]}"
         if self._skipped:
-            yield "live robots would act on the skipped messages; --prefix publishes them on other topics"
+            yield f"robots would act on the skipped messages; {_REMEDY}"
         if self.refused:
             yield f"{count_of(self.refused, 'message')} refused, first {self.first_refused}"
 
@@ -117,24 +115,27 @@ class Replay:
         return reason_text(code) if code >= FAILURE else ""
 
 
-async def replay(target: Target, path: Path, speed: float, prefix: str | None) -> bool:
+async def replay(
+    target: Target, path: Path, speed: float, prefix: str | None, *, is_live: bool = False
+) -> bool:
     """Publish the messages of a recording, and print their number. Return whether the broker accepted all.
 
     Raises:
-        ConfigError: The prefix is not a topic.
+        ConfigError: The prefix is not a topic, or robots could act on the messages.
         NoDevice: No broker answers, or the connection breaks.
         RecordingError: The file cannot be read.
     """
     if prefix is not None:
         check_topic(prefix)
-    live_data = LiveData() if prefix is None else None
-    has_live_data = live_data is not None and _read_ahead(path, live_data)
+    live_data = _read_ahead(path) if prefix is None and not is_live else None
     loop = asyncio.get_running_loop()
     with open_recording(path) as recording:
-        async with connect(target) as client, LiveRobots(client) as robots:
-            if has_live_data:
-                await robots.are_there()  # later, the wait would disturb the timing
-            replayed = Replay(client, live_data, robots)
+        async with connect(target) as client:
+            if live_data is not None and await may_have_robots(client):
+                raise ConfigError(
+                    f"this fleet may have robots, which could act on the recorded messages; {_REMEDY}"
+                )
+            replayed = Replay(client, live_data)
             try:
                 with progress(
                     lambda: (count_of(replayed.published, "message"), recording.fraction_read)
@@ -154,16 +155,14 @@ async def replay(target: Target, path: Path, speed: float, prefix: str | None) -
     return not replayed.refused
 
 
-def _read_ahead(path: Path, live_data: LiveData) -> bool:
-    """Learn the topics of a recording's commands, and return whether it has live data.
-
-    A pipe cannot be read ahead. The replay reports any damage.
-    """
-    kinds: set[str] = set()
+def _read_ahead(path: Path) -> LiveData:
+    """Learn the topics of a recording's commands. A pipe cannot be read ahead. The replay reports any damage."""
+    live_data = LiveData()
     if path.is_file():
         with suppress(RecordingError), open_recording(path) as recording:
-            kinds.update(map(live_data.kind_of, recording))
-    return any(kinds)
+            for message in recording:
+                live_data.learn(message)
+    return live_data
 
 
 def due_times(

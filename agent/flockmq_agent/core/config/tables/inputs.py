@@ -110,7 +110,8 @@ class CameraInput(CameraKeys, frozen=True):
     rest_ms: RestMs = 0
     """Maximum time for which inference is skipped while the image does not change, as for `pictures`."""
     frozen_ms: FrozenMs | None = None
-    """How long a frame may be repeated, as for `pictures`; default: 1,400, or 20,000 for a video stream."""
+    """How long a frame may be repeated, as for `pictures`; default: 1,400, or 20,000 for a video stream whose model
+    moves no robot."""
 
 
 class PicturesInput(PictureInput, frozen=True):

@@ -35,10 +35,11 @@ class ModelConfig(ConfigTable, frozen=True):
     the zone's `watched` is also an input. Likewise, `nearest` gives rows of zeros for "no obstacle" only while
     something that could report an obstacle is running. That is an observer, or an agent unless `[floor]` has
     `needs_scans`. A model that also takes a `watched` or a grid runs without either. Any device's observer counts,
-    however far away, so list the rover's own observer in `requires`.
+    however far away.
 
-    A model that moves a robot, in a swarm folder or through a `[[command]]`, gives no result while its own camera
-    gives no usable frames, for example frozen or dark ones.
+    A model that moves a robot, in a swarm folder or through a `[[command]]`, requires every camera, observer and
+    reading of its own device that feeds it. Each must be usable, and at most 1.5 s old. Python features may read
+    anything, so they require all of the device's sensors.
 
     A model with inputs from the map runs once for each pose of its robot, and the result has that pose's `id`. It also
     runs immediately when something changes in the area that its inputs cover, unless the next pose is due within
@@ -80,13 +81,21 @@ class ModelConfig(ConfigTable, frozen=True):
     """Whether Python `features` also get the readings that programs publish in this device's name. By default they do
     only on a device without sensors and scans."""
     requires: RequiredNames = ()
-    """Observers and readings without which the model gives no result, from the start on, as in `[[command]]`. With
-    `["{device}/front"]`, a rover stops while its camera `front` gives no usable frames, whatever other rovers see. The
-    camera needs no position on the map. Otherwise a reading counts for `state_age_max_ms`, and a scan stops counting
-    sooner if its report expires: after 2.5 s, or three periods of a slow observer."""
+    """Observers and readings without which the model gives no result, from the start on, as in `[[command]]`. A
+    robot needs this only for what it would not require anyway, such as `["gate/camera"]` of another device. A reading
+    counts for `state_age_max_ms`, and a scan stops counting sooner if its report expires: after 2.5 s, or three periods
+    of a slow observer."""
+    sensor_age_max_ms: dict[str, Annotated[int, Meta(ge=1, le=2_678_400_000)]] = msgspec.field(
+        default_factory=dict
+    )
+    """How old a robot's own source may be, if it is slow or reports only changes: `sensor_age_max_ms.battery = 8000`.
+    The name is that of a sensor, a reading, an observer or an image input. Default: 1,500, or a higher `frozen_ms` of
+    the camera, or `age_max_ms` of the commands. It cannot exceed `state_age_max_ms`."""
 
     def problem(self, device: str) -> str:
         """Check the rules that types cannot express. Return the first error, or an empty string."""
+        if (longest_ms := max(self.sensor_age_max_ms.values(), default=0)) > self.state_age_max_ms:
+            return f"[model]: inputs would expire before sensor_age_max_ms; add state_age_max_ms = {longest_ms}"
         problem = requires_problem(required_names(self.requires, device))
         return problem and f"[model]: {problem}"
 

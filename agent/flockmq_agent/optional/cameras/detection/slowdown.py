@@ -1,7 +1,7 @@
 """Notices that a detector has become much slower than it was. This module does no I/O.
 
-A slow detector's timeout adapts, so its camera does not count as blind. A robot then acts on old frames, and the status
-must say so.
+A slow detector's timeout adapts, so its camera does not count as blind. A robot stops once its frames are too
+old, and the status must say why.
 """
 
 from __future__ import annotations
@@ -47,8 +47,7 @@ class Slowdown:
             "frame-rate",
             f"the detector of {name} has slowed down, so its results show old frames",
             f"it takes {current_ns / 1e9:.1f} s for a frame, and took {self._best_ns / 1e9:.2f} s before",
-            "check the load and the temperature of the device that runs it; to stop a robot meanwhile, lower "
-            "state_age_max_ms",
+            "check the load and the temperature of the device that runs it",
             level,
             about=name,
         )

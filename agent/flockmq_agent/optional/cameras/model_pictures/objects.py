@@ -103,6 +103,7 @@ class ObjectPictures:
 
     def _see(self, frame: Frame, tracks: Sequence[Track], options: Options) -> None:
         """Pass the pictures that are due in a frame to the model."""
+        self._source.examined_ns = frame.captured_ns
         if tracks and self._config.kinds:
             kinds = match_names(self._config.kinds, self._camera.model.names)[0].values()
             tracks = [track for track in tracks if track.kind in kinds]

@@ -23,6 +23,7 @@ from flockmq_agent.contract.errors import ConfigError, SensorError
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.contract.recording import CameraState
 from flockmq_agent.contract.text.names import UNNAMED
+from flockmq_agent.core.config.own_sensors import sensors_of_model
 from flockmq_agent.core.config.tables.inputs import (
     CameraInput,
     ObjectsInput,
@@ -43,7 +44,7 @@ from flockmq_agent.optional.cameras.capture.source import SourceKind, source_of
 from flockmq_agent.optional.cameras.images.limits import SIDE_MAX
 from flockmq_agent.optional.cameras.model_pictures.recording import PictureRecording
 from flockmq_agent.optional.cameras.model_pictures.region import MaskedRegion
-from flockmq_agent.optional.cameras.model_pictures.timeout import arrivals_for
+from flockmq_agent.optional.cameras.model_pictures.timeout import arrivals_for, with_timeout
 from flockmq_agent.optional.cameras.motion_gate import MotionGate
 from flockmq_agent.optional.cameras.options import check_masks
 from flockmq_agent.optional.cameras.sight.blindness import Blindness
@@ -79,11 +80,8 @@ class ModelPicturesPart(Part):
         inputs = self._model.inputs
         assert isinstance(inputs, BuiltInInputs)
         assert inputs.picture is not None
-        self._inputs, self._config, self._setting = (
-            inputs,
-            inputs.picture.config,
-            inputs.picture.setting,
-        )
+        self._inputs, self._setting = inputs, inputs.picture.setting
+        self._config = with_timeout(inputs.picture, sensors_of_model(context.config))
         self._gate = MotionGate(inputs.picture.rest_ms * 1_000_000)
         is_own = not isinstance(self._config, PicturesInput)
         self._recording = PictureRecording(context.node, self._camera_state) if is_own else None

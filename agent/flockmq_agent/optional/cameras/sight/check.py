@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import numpy as np
 
+from flockmq_agent.contract.limits import FROZEN_MS
 from flockmq_agent.contract.payloads.problem import BAD, NOTE
 from flockmq_agent.contract.text.names import short_hash
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation
@@ -32,7 +33,7 @@ from flockmq_agent.optional.cameras.sight.known_view import (
     is_crowded,
     view_of,
 )
-from flockmq_agent.optional.cameras.sight.repeats import PAUSE_MS, stream_fault
+from flockmq_agent.optional.cameras.sight.repeats import stream_fault
 from flockmq_agent.optional.cameras.sight.shift import shift_of
 from flockmq_agent.optional.cameras.sight.thumbnail import (
     TILES,
@@ -115,7 +116,7 @@ class SightCheck:
             self._sample, self._checked_ns = sample, now_ns
         options = self._options
         of_stream = stream_fault(frame, options.frozen_ms, options.deadline_ms)
-        is_repeated = frame.pause_ms >= PAUSE_MS and not frame.is_stamped
+        is_repeated = frame.pause_ms >= FROZEN_MS and not frame.is_stamped
         self.is_old = options.is_placed and is_repeated and of_stream is not FROZEN
         if fault := self._picture_fault or of_stream:
             self.fault, self._fault_ns = fault, now_ns

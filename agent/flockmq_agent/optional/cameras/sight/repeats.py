@@ -6,6 +6,7 @@ import zlib
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.contract.limits import FROZEN_MS
 from flockmq_agent.optional.cameras.sight.faults import FROZEN, LATE, Fault
 
 if TYPE_CHECKING:
@@ -13,21 +14,19 @@ if TYPE_CHECKING:
 
 BUFFERS: Final = 4
 """Recent pictures that do not count as new. A hung driver may cycle through its buffers, of which four are usual."""
-PAUSE_MS: Final = 1_400
-"""How long a picture may be repeated by default: longer than a second, in which a camera's clock ticks."""
 VIDEO_PAUSE_MS: Final = 20_000
-"""The same for a video, whose encoder may send nothing new for a still room until its next key frame. A "smart codec"
-sends one every 10 to 15 s."""
+"""`FROZEN_MS` for a video, whose encoder may send nothing new for a still room until its next key frame. A "smart
+codec" sends one every 10 to 15 s."""
 
 
 def allowed_pause_ms(frozen_ms: int | None) -> int:
     """Return `frozen_ms` if the user has raised it, and so accepts frames of that age; otherwise 0."""
-    return frozen_ms if frozen_ms and frozen_ms > PAUSE_MS else 0
+    return frozen_ms if frozen_ms and frozen_ms > FROZEN_MS else 0
 
 
 def stream_fault(frame: Frame, frozen_ms: int | None, deadline_ms: int) -> Fault | None:
     """Return whether a frame is frozen or late, given its camera's keys of these names."""
-    if frame.pause_ms >= (frozen_ms or (VIDEO_PAUSE_MS if frame.is_stamped else PAUSE_MS)):
+    if frame.pause_ms >= (frozen_ms or (VIDEO_PAUSE_MS if frame.is_stamped else FROZEN_MS)):
         return FROZEN
     return LATE if frame.lag_ns > deadline_ms * 1_000_000 else None
 

@@ -1,6 +1,7 @@
 """Recommends the safety settings that a robot's device.toml lacks, from its sensors to its motor commands.
 
-Each setting needs a choice by the user, and files of earlier releases have none. So all findings are warnings.
+Each setting needs a choice by the user, and files of earlier releases have none. So the findings are warnings, except
+for a fallback with which the device does not start.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.cli.commands.doctor.finding import Finding
 from flockmq_agent.contract.payloads.hall import hall_setting
-from flockmq_agent.core.optional_names.commands import curve_warning
+from flockmq_agent.core.optional_names.commands import curve_warning, unsafe_fallback
 from flockmq_agent.core.signed_documents.kinds import SETTING
 from flockmq_agent.fleet.settings.hall_checks import outside_problems
 from flockmq_agent.inference.local.floor_needs import floor_needs
@@ -53,13 +54,9 @@ def check_safety_settings(config: Config) -> Iterator[Finding]:
 def _check_command(command: ModelCommandConfig, *, drives_on_floor: bool) -> Iterator[Finding]:
     name, fallback = f"command {command.topic}", command.fallback
     source = "the curve" if command.curve else "the model"
-    if command.safe is None:
-        yield Finding(
-            "warn",
-            f"{name} does not say which values are safe, so a failure sets {fallback:g} regardless of the last result "
-            f"of {source}",
-            'add safe = "low" with a min, "high" with a max, or "zero", whichever values are safer',
-        )
+    if problem := unsafe_fallback(command):
+        why, _, do = problem.partition("; ")
+        yield Finding("missing", f"{name}: {why}", do)
     if drives_on_floor and command.watched is None:
         yield Finding(
             "warn",
@@ -72,7 +69,7 @@ def _check_command(command: ModelCommandConfig, *, drives_on_floor: bool) -> Ite
         yield Finding("warn", f"{name}: {why}", do)
     is_low = command.min is not None and fallback < command.min
     is_high = command.max is not None and fallback > command.max
-    is_safer = {"low": is_low, "high": is_high, "zero": fallback == 0, None: False}[command.safe]
+    is_safer = {"low": is_low, "high": is_high, "zero": fallback == 0}.get(command.safe or "")
     if (is_low or is_high) and not is_safer:
         yield Finding(
             "warn",

@@ -10,16 +10,29 @@ from flockmq_agent.optional.hall.commands.settings import curve_of
 from flockmq_agent.optional.hall.decision.curve import interpolate
 from flockmq_agent.world.evidence.floor_basis import FloorBasis
 from flockmq_agent.world.evidence.floor_trigger import FloorTrigger
+from flockmq_agent.world.evidence.own_sources import OwnSensors, OwnSources
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from flockmq_agent.optional.hall.commands.command import Command
     from flockmq_agent.world.reducer import World
 
 
 class CurveRunner:
-    """Connects one command with a curve to the world, and declares the ground that it needs."""
+    """Connects one command with a curve to the world, and declares the ground that it needs.
 
-    def __init__(self, command: Command, world: World) -> None:
+    A robot's curve requires the robot's own observers, unless `watched` lets any observer cover its ground.
+    """
+
+    def __init__(
+        self, command: Command, world: World, sensors: OwnSensors, blind_cameras: Mapping[str, str]
+    ) -> None:
+        self._own: OwnSources | None = None
+        if command.settings.pose and command.settings.watched is None:
+            self._own = OwnSources(
+                sensors, world, blind_cameras, lambda _, ms: f"age_max_ms = {ms} in [[command]]"
+            )
         self._command, self._world = command, world
         self._curve = curve_of(command.config)
         self.trigger = FloorTrigger(world, self.run_once)
@@ -36,6 +49,9 @@ class CurveRunner:
             why = basis.moments[curve.need].explain(curve.field)
             self._command.on_failure(f"the curve has no input: {why}")
         else:
-            origin = Origin(now_ns, now_ns, basis, inputs={curve.input_name: [float(input_value)]})
+            deadlines = list(self._own.of_observers([curve.need], now_ns)) if self._own else []
+            lacks = next((one.why for one in deadlines if one.has_passed(now_ns)), "")
+            inputs = {curve.input_name: [float(input_value)]}
+            origin = Origin(now_ns, now_ns, basis, lacks=lacks, inputs=inputs)
             self._command.on_value(interpolate(curve.points, input_value), origin)
         self.trigger.decided(basis)

@@ -23,8 +23,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.local_topics import OPERATOR_CAUSE
-from flockmq_agent.core.optional_names.commands import curve_warning
+from flockmq_agent.core.config.own_sensors import own_sensors
+from flockmq_agent.core.optional_names.commands import curve_warning, unsafe_fallback
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
     BatchEvent,
@@ -70,26 +72,33 @@ WILL_KEEP_ALIVE_S: Final = 1
 
 
 class CommandsPart(Part):
-    """The commands of a device with `[[command]]`."""
+    """The commands of a device with `[[command]]`. Raises ConfigError if a fallback is not known to be safe."""
 
     def __init__(self, context: PartContext) -> None:
         config = context.config
         self._node, self._emit = context.node, context.parts.emit
         self._switched = asyncio.Event()
         tables = [table.for_device(context.local_device.device) for table in config.command]
+        for table in tables:
+            if problem := unsafe_fallback(table):
+                raise ConfigError(f"[[command]] {table.topic!r}: {problem}")
+        blind_cameras = context.local_device.blind_cameras
         self._commands = [
-            Command(
-                table, config.floor, context.world, context.local_device.blind_cameras, self._node
-            )
+            Command(table, config.floor, context.world, blind_cameras, self._node)
             for table in tables
         ]
         for table in tables:
-            self._node.leased_topics.own(table.topic, is_exclusive=table.safe is not None)
+            self._node.leased_topics.own(table.topic, is_exclusive=bool(table.safe))
             if warning := curve_warning(table):
                 logger.warning("[[command]] %s: %s", table.topic, warning)
         self._wills: list[RegisteredWill] = []
         self._curves = [
-            CurveRunner(command, context.world)
+            CurveRunner(
+                command,
+                context.world,
+                own_sensors(config, command.config.age_max_ms),
+                blind_cameras,
+            )
             for command in self._commands
             if command.config.curve
         ]

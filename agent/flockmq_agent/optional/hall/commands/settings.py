@@ -32,7 +32,7 @@ def settings_of(config: ModelCommandConfig, floor: FloorConfig | None, device: s
     return Settings(
         fallback=config.fallback,
         age_ns=config.age_max_ms * 1_000_000,
-        safe=config.safe,
+        safe=config.safe or None,
         low=-math.inf if config.min is None else config.min,
         high=math.inf if config.max is None else config.max,
         rise_per_s=config.rise_per_s or math.inf,

@@ -8,6 +8,8 @@ import msgspec
 
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.contract.payloads.hall import HallPlan
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.config.own_sensors import own_sensors
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.optional_names.commands import ModelCommandConfig
 from flockmq_agent.core.parts.events import Origin
@@ -58,7 +60,8 @@ class Drive:
         self._fields = make("robot", {"inputs": {"x": inputs}})
         node = SimpleNamespace(leased_topics=SimpleNamespace(publish=self._publish))
         self.command = Command(config, floor, self.world, {}, node)
-        self._runner = CurveRunner(self.command, self.world) if config.curve else None
+        sensors = own_sensors(load({"device": self.world.device}), config.age_max_ms)
+        self._runner = CurveRunner(self.command, self.world, sensors, {}) if config.curve else None
         if not self._runner:
             self._fields.look(self.world, time.monotonic_ns())
         self.command.start()

@@ -30,10 +30,11 @@ def version(models, number, output="speed"):
     return payload(draft, number, site="home")
 
 
-def settings(models, **command):
+def settings(models, **keys):
     """Return the robot's device.toml as a dictionary."""
     model = {"name": "speed", "directory": str(models), "inputs": {"x": ["sensor/r1/gap/m"]}}
-    command = {"topic": "robots/{device}/speed", "fallback": 0.2, "age_max_ms": LONG_MS} | command
+    command = {"topic": "robots/{device}/speed", "fallback": 0.2, "age_max_ms": LONG_MS}
+    command |= {"safe": False} | keys
     return {"device": "r1", "model": model | {"unsigned": True}, "command": [command]}
 
 

@@ -39,7 +39,7 @@ def test_curve_is_straight_between_its_points_and_level_beyond():
     ],
 )
 async def test_input_selects_kinds_and_a_sector(source, speed):
-    drive = Drive(**AHEAD | {"input": source})
+    drive = Drive(**AHEAD | {"input": source}, safe=False)
     drive.sees("camera", thing(1, 2, 0), thing(2, -1.5, 0))
     assert await drive.speed(0.3) == speed
 
@@ -66,7 +66,7 @@ async def test_lost_person_holds_the_robot_until_the_place_is_seen_empty():
     ],
 )
 async def test_unwatched_ground_is_not_empty(covers, why):
-    drive = Drive(**AHEAD, watched={"range_m": 2})
+    drive = Drive(**AHEAD, watched={"range_m": 2}, safe=False)
     drive.sees("camera", covers=covers)
     assert await drive.speeds(1) == {CRAWL}
     assert why in drive.why
@@ -98,3 +98,16 @@ def test_device_resumes_without_numpy_or_a_worker_and_pauses_at_its_stop(tmp_pat
         [sys.executable, "-c", PROGRAM % settings], text=True, timeout=50
     )
     assert shown == "stop []\n"
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("watched", "speed"), [(None, CRAWL), ({"range_m": 2}, FULL)])
+async def test_robot_without_its_lidar_crawls_unless_others_cover_its_watched_ground(
+    watched, speed
+):
+    drive = Drive(**AHEAD, watched=watched)
+    drive.sees("camera")
+    drive.sees("robot/lidar")
+    assert await drive.speed(2) == FULL
+    del drive.scans["robot/lidar"]
+    assert await drive.speed(5) == speed

@@ -1,0 +1,197 @@
+"""Gives a deadline to each of a robot's own sources that feeds its decisions. It does no I/O, and reads no clock.
+
+The map and functions such as `min` leave a failed source out, so a blind robot would find its way free. Therefore all
+of its own sources are required, and none earns more time by being slow. A source that the config file names is required
+from the start. Any other, such as a program's scans, is required from its first message until the device restarts.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+from flockmq_agent.contract.text.names import UNNAMED, as_id
+from flockmq_agent.world.evidence.deadline import Deadline
+from flockmq_agent.world.evidence.required_sources import flaw_of_scan
+from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.views.view import complete_ns
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+
+    from flockmq_agent.world.floor.ground import Need
+    from flockmq_agent.world.reducer import World
+    from flockmq_agent.world.values.paths import ValuePath
+
+    LineFor: TypeAlias = Callable[[str, int], str]
+
+SLOW_AFTER: Final = 2
+"""A source is too slow after this many late measurements in a row. It then counts only once one comes in time, so that
+its robot does not move in jerks."""
+ADVISED_MS: Final = 5_000
+"""The least limit that a refusal proposes."""
+_MS: Final = 1_000_000
+
+
+class OwnSensors(NamedTuple):
+    """What the config file says about a robot's sensors. An unnamed one is `sensor`."""
+
+    age_max_ms: int
+    """The limit of all sources that have none of their own."""
+    limits_ms: Mapping[str, int]
+    """By the name of a source, or of its sensor."""
+    names: Sequence[str]
+    cameras: Sequence[str]
+    observers: Mapping[str, frozenset[str]]
+    """The kinds that each observer detects; empty for all."""
+    frame: str | None
+    """That of the device's `[floor]`, if it has one."""
+
+    def owner_of(self, reading: str) -> str:
+        """Return the name of the sensor that publishes a reading; empty if a program does."""
+        owners = (name for name in self.names if f"{reading}-".startswith(f"{name}-"))
+        return max(owners, key=len, default=UNNAMED if UNNAMED in self.names else "")
+
+    def limit_ms(self, name: str) -> int:
+        """Return how old a source may be."""
+        return self.limits_ms.get(name) or self.limits_ms.get(self.owner_of(name), self.age_max_ms)
+
+
+class _Source:
+    """The newest measurement of one source, and whether the last ones came in time."""
+
+    def __init__(self, name: str, what: str, sensors: OwnSensors, line_for: LineFor) -> None:
+        self._name, self._what, self._line_for = name, what, line_for
+        self.sensor = sensors.owner_of(name)
+        self._limit_ms = sensors.limit_ms(name)
+        self._advised_ms = max(ADVISED_MS, 2 * self._limit_ms)
+        self._why = (
+            f"{what} is older than {self._limit_ms} ms; if it is slow, or reports only changes, write "
+            f"{line_for(name, self._advised_ms)}"
+        )
+        self._deadline = Deadline.missing(f"{what} has not arrived since the start")
+        self._measured_ns, self._expires_ns = -math.inf, math.inf
+        self._is_overdue = False
+        self._late_ages_ns: list[float] = []
+        """The age that each of the last late measurements has ended."""
+
+    def deadline(self, measured_ns: float, now_ns: int) -> Deadline:
+        """Note the newest measurement, and return until when the source counts."""
+        if measured_ns > self._measured_ns:
+            ages_ns = [*self._late_ages_ns, now_ns - self._measured_ns] if self._is_overdue else []
+            self._late_ages_ns, self._measured_ns = ages_ns[-SLOW_AFTER:], measured_ns
+            self._expires_ns = measured_ns + self._limit_ms * _MS
+            self._deadline = (
+                Deadline(self._expires_ns, self._why, self._what, measured_ns)
+                if len(ages_ns) < SLOW_AFTER
+                else Deadline.missing(self._describe_slowness())
+            )
+        self._is_overdue = self._expires_ns <= now_ns
+        return self._deadline
+
+    def _describe_slowness(self) -> str:
+        needed_ms = 1_000 * math.ceil(1.5 * min(self._late_ages_ns) / 1e9)
+        self._advised_ms = max(self._advised_ms, needed_ms)
+        line = self._line_for(self._name, self._advised_ms)
+        return f"{self._what} keeps getting older than {self._limit_ms} ms; to accept that, write {line}"
+
+
+class OwnSources:
+    """The sources behind one model or curve.
+
+    Args:
+        sensors: What the config file says.
+        world: The device's world.
+        blind_cameras: The state of each blind camera of this device.
+        line_for: Returns the line of the config file that gives the source of a name a limit in milliseconds.
+    """
+
+    def __init__(
+        self,
+        sensors: OwnSensors,
+        world: World,
+        blind_cameras: Mapping[str, str],
+        line_for: LineFor,
+    ) -> None:
+        self._sensors, self._world, self._line_for = sensors, world, line_for
+        self._blind_cameras = blind_cameras
+        self._frames = {"", sensors.frame, as_id(sensors.frame or "")}
+        """The names by which inputs refer to the device's own frame."""
+        self._kinds = dict(sensors.observers)
+        """The kinds of each observer so far."""
+        self._with_objects: set[str] = set()
+        """The observers whose last scan had objects. These leave the map with that scan, whatever the limit is."""
+        self._readings: dict[ValuePath, set[str]] = {}
+        """For each path, the readings that have had its field."""
+        self._sources: dict[str, _Source] = {}
+
+    def of_source(self, name: str, what: str, measured_ns: float, now_ns: int) -> Deadline:
+        """Return the deadline of a source that was last measured at this time. `what` is its name in messages."""
+        if (source := self._sources.get(what)) is None:
+            source = self._sources[what] = _Source(name, what, self._sensors, self._line_for)
+        if state := self._blind_cameras.get(source.sensor):
+            return Deadline.missing(f"the camera {self._world.device}/{source.sensor} is {state}")
+        return source.deadline(measured_ns, now_ns)
+
+    def of_paths(self, paths: Iterable[ValuePath], now_ns: int) -> Iterator[Deadline]:
+        """Yield the deadline of each own reading that some paths read, directly or through a function."""
+        device = self._world.device
+        for path in paths:
+            if path.kind != "sensor" or path.device not in {device, "+"}:
+                continue
+            own = path.argument._replace(device=device)
+            is_named = path.device == device or path.name in self._sensors.names
+            names = self._readings.setdefault(own, {own.name} - {"+"} if is_named else set())
+            matches = own.last_matches(self._world.snapshot(), now_ns)
+            ages_ns = {
+                match.name if own.name == "+" else own.name: match.age_ns for match in matches
+            }
+            names.update(ages_ns)
+            for name in sorted(names):
+                what = str(own._replace(name=name))
+                if name in ages_ns:
+                    yield self.of_source(name, what, now_ns - (ages_ns[name] or 0), now_ns)
+                else:
+                    yield Deadline.missing(f"there is no value at {what}")
+
+    def of_observers(self, needs: Iterable[Need], now_ns: int) -> Iterator[Deadline]:
+        """Yield the deadline of each own observer that detects something that is needed."""
+        world, frame, frames = self._world, self._sensors.frame, self._frames
+        kinds = [need.kinds for need in needs if frame is None or need.frame in frames]
+        if not kinds:
+            return
+        device = world.device
+        living = {
+            scan.sensor or UNNAMED: scan
+            for scan in world.floor_state.reports.values()
+            if scan.device == device
+            and scan.sensor != POSE_REPORT
+            and frame in {None, scan.report.frame}
+            and scan.expires_ns > now_ns
+        }
+        for name, scan in living.items():
+            if not scan.is_blind or name not in self._kinds:
+                self._kinds[name] = frozenset(scan.kinds)
+            (self._with_objects.add if scan.report.tracks else self._with_objects.discard)(name)
+        for name, detected in self._kinds.items():
+            if detected and all(needed and needed.isdisjoint(detected) for needed in kinds):
+                continue
+            observer, what = living.get(name), f"the scan of {world.device}/{name}"
+            if observer and name not in self._blind_cameras and (flaw := flaw_of_scan(observer)):
+                yield Deadline.missing(flaw)
+                continue
+            yield self.of_source(name, what, observer.scanned_ns if observer else -math.inf, now_ns)
+            if observer is None and name in self._with_objects:
+                yield Deadline.missing(f"{what} has expired, and its objects have left the map")
+
+    def of_all_sensors(self, now_ns: int) -> Iterator[Deadline]:
+        """Yield the deadline of each reading of a configured sensor. Only a camera's count comes with each frame."""
+        sensors, device = self._sensors, self._world.device
+        for name in sensors.cameras:
+            if state := self._blind_cameras.get(name):
+                yield Deadline.missing(f"the camera {device}/{name} is {state}")
+        for (publisher, name), reading in self._world.snapshot().all_readings.items():
+            owner = sensors.owner_of(name) if publisher == device else ""
+            if owner and (owner == name or owner not in sensors.cameras):
+                what = f"the reading {device}/{name}"
+                yield self.of_source(name, what, complete_ns(reading) or -math.inf, now_ns)

@@ -1,0 +1,145 @@
+"""A model that moves a robot requires its own device's sources, without any `requires`."""
+
+import asyncio
+import time
+
+import pytest
+from msgspec.structs import replace
+
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.config.own_sensors import frozen_ms_for, sensors_of_model
+from flockmq_agent.core.parts.events import StopEvent
+from tests.agent.inference.local.rig import Features, Rig, fields, model
+from tests.agent.world.floor_messages import HALL, layout, scan, thing
+
+pytestmark = pytest.mark.virtual_time
+
+NEAREST = "floor/hall/nearest.person.distance_m"
+CAMERA = {"name": "front", "source": 0, "detector": "detect", "height_m": 0.3, "view_deg": 45}
+
+
+def sensors(limits_ms=None, **tables):
+    keys = {"name": "m", "inputs": {"x": NEAREST}, "sensor_age_max_ms": limits_ms or {}}
+    command = {"topic": "speed", "fallback": 0}
+    return sensors_of_model(load({"device": "pi", "model": keys, "command": [command]} | tables))
+
+
+def robot(source=NEAREST, limits_ms=None, **tables):
+    rig = Rig(fields(source), sensors=sensors(limits_ms, **tables))
+    rig.deliver(layout("pi", (0, 0, 0)))
+    return rig
+
+
+def send(rig, message):
+    rig.deliver(replace(message, published_ns=time.monotonic_ns()))
+
+
+def why_stopped(rig):
+    return [StopEvent("model", ""), *rig.emitted(StopEvent)][-1].why
+
+
+async def watch(rig, seconds):
+    """Return whether the robot may move in each tenth of a second, while a neighbour sees a free way."""
+    permits = []
+    for _ in range(round(10 * seconds)):
+        send(rig, scan(thing(2, 40, 0), device="neighbour"))
+        send(rig, rig.reading(40, device="neighbour", name="sonar"))
+        await asyncio.sleep(0.1)
+        permits.append(not why_stopped(rig))
+    return permits
+
+
+def lidar(*things, **keys):
+    return scan(*things, device="pi", sensor="lidar", **keys)
+
+
+async def test_robot_never_gets_a_free_way_from_its_dead_lidar():
+    async with robot() as rig:
+        send(rig, lidar(thing(1, 2, 0), ttl_ms=2_500))
+        permits = await watch(rig, 20)
+        assert all(permits[:14])
+        assert not any(permits[16:])
+        assert {result["forecast"][0] for result in rig.published} == {2}
+        send(rig, lidar())
+        assert (await watch(rig, 1))[-1]
+
+
+async def test_blind_lidar_stops_the_robot_at_once():
+    async with robot() as rig:
+        send(rig, lidar(covers=None, is_partial=True))
+        assert not any((await watch(rig, 1))[3:])
+
+
+@pytest.mark.parametrize(
+    "tables",
+    [{"floor": {"frame": "hall", "observers": {"front": {}}}}, {"sensor": [CAMERA]}],
+)
+async def test_configured_observer_is_required_from_the_start(tables):
+    async with robot(**tables) as rig:
+        assert not any(await watch(rig, 2))
+        assert "pi/front" in rig.status.problem
+        assert not rig.published
+
+
+async def test_sources_that_do_not_feed_the_model_are_not_required():
+    async with robot(sensor=[CAMERA | {"kinds": ["cat"]}]) as rig:
+        send(rig, lidar(covers=replace(HALL, kinds=("cat",))))
+        send(rig, rig.reading(80, name="battery"))
+        assert all(await watch(rig, 12))
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "sensor/pi/sonar/x",
+        "min(sensor/+/sonar/x)",
+        "min(sensor/pi/+/x, 100)",
+        {"last": 1, "of": "sensor/pi/sonar/x"},
+    ],
+)
+async def test_robot_stops_on_a_dead_reading(source):
+    async with robot(source) as rig:
+        send(rig, rig.reading(1, name="sonar"))
+        permits = await watch(rig, 12)
+        assert all(permits[3:14])
+        assert not any(permits[17:])
+        assert "write sensor_age_max_ms.sonar = 5000 in [model]" in why_stopped(rig)
+        assert {result["forecast"][0] for result in rig.published} == {1}
+
+
+@pytest.mark.parametrize("limits_ms", [None, {"sonar": 5_000}])
+async def test_slow_sensor_moves_no_robot_until_its_limit_is_written(limits_ms):
+    async with robot("sensor/pi/sonar/x", limits_ms) as rig:
+        for _ in range(4):
+            send(rig, rig.reading(1, name="sonar"))
+            permits = await watch(rig, 3)
+        assert set(permits) == {bool(limits_ms)}
+
+
+async def test_long_limit_does_not_outlast_the_objects_of_a_scan():
+    async with robot(limits_ms={"lidar": 9_000}) as rig:
+        send(rig, lidar(thing(1, 2, 0), ttl_ms=2_500))
+        assert not any((await watch(rig, 8))[27:])
+        send(rig, lidar(ttl_ms=2_500))
+        assert all((await watch(rig, 8))[3:])
+
+
+async def test_python_features_require_every_configured_sensor():
+    sonar = {"name": "sonar", "readings": [{"topic": "sonar", "name": "front"}]}
+    async with Rig(Features(), model((1, 2)), sensors(sensor=[sonar])) as rig:
+        send(rig, rig.reading(1, name="sonar-front"))
+        assert await rig.observe(1) == [1]
+        await asyncio.sleep(2)
+        assert await rig.observe(2) == []
+
+
+def test_limit_that_is_longer_than_the_life_of_inputs_is_refused():
+    with pytest.raises(ConfigError, match="add state_age_max_ms = 60000"):
+        sensors({"bumper": 60_000})
+
+
+def test_robots_camera_may_repeat_a_frame_only_as_long_as_the_file_says():
+    assert frozen_ms_for(sensors(sensor=[CAMERA]), "front") == 1_400
+    assert frozen_ms_for(sensors({"front": 5_000}, sensor=[CAMERA]), "front") == 5_000
+    assert sensors(sensor=[CAMERA | {"frozen_ms": 20_000}]).limit_ms("front") == 20_000
