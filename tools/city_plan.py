@@ -1,4 +1,4 @@
-"""Draws the roads of the recorded city, as the floor plan of `flockmq demo` and of the Compose fleet.
+"""Draws the roads of the recorded city, as the floor plan of `flockmq demo city` and of deploy/compose/.
 
 python -m tools.city_plan
 """

@@ -1,7 +1,7 @@
 """Simulates the messages of a junction with a camera and a forecaster, on virtual time.
 
 The device's own code creates the messages from the recorded traffic. Their rates were checked against the devices of
-`flockmq demo --speed 1`.
+`flockmq demo city --speed 1`.
 """
 
 from __future__ import annotations

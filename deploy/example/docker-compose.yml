@@ -1,4 +1,4 @@
-# A device with your own sensor, model and agent. It joins the running fleet of flockmq's docker-compose.yml.
+# A device with your own sensor, model and agent. It joins the running fleet of deploy/compose/.
 # Copy this folder anywhere, and run these commands in the copy:
 #
 #     docker compose up -d                 adds the device, and publishes version 1 of its model

@@ -1,4 +1,4 @@
-# Prometheus scrapes the five devices in docker-compose.yml, using a read-only certificate.
+# Prometheus scrapes the five devices of deploy/compose/, using a read-only certificate.
 # For your own fleet, run `flockmq fleet issue prometheus --role viewer` and `flockmq fleet publish --via HOST`.
 # Then enter the identity's files and your devices below.
 # If a device has [users], Prometheus can instead log in as a viewer, with `basic_auth`.

@@ -22,7 +22,7 @@ PAGE_IN_SOURCE = re.compile(r"(docs/[\w/-]+\.md)#?([\w-]*)")
 LINK = re.compile(r"\]\((?!\w+:)([^)#\s]*)#?([^)\s]*)\)")
 
 NOT_FILES = {
-    "deploy/compose/j-0-0.toml",
+    "j-0-0.toml",
     "last_readings.py",
     "my_sensor.py",
     "sim/scenarios/rule_NN.py",

@@ -1,4 +1,4 @@
-"""Starts the fleet of docker-compose.yml for tests, runs documented commands in it, and waits for conditions."""
+"""Starts the fleet of deploy/compose/ for tests, runs documented commands in it, and waits for conditions."""
 
 import json
 import os
@@ -17,6 +17,7 @@ import pytest
 from flockmq_agent.optional.junctions.demo.plan import DEVICES
 from tests.support.paths import ROOT
 
+FOLDER = ROOT / "deploy" / "compose"
 DEADLINE_S = 120.0
 """Limit for a condition that takes a second on an idle machine."""
 COMMAND_S = 120.0
@@ -66,7 +67,7 @@ class ComposeFleet:
             project = os.environ["COMPOSE_PROJECT_NAME"]
             words = [re.sub("^flockmq(?=[-_])", project, word) for word in words]
         done = subprocess.run(
-            words, capture_output=True, text=True, check=False, timeout=COMMAND_S, cwd=ROOT
+            words, capture_output=True, text=True, check=False, timeout=COMMAND_S, cwd=FOLDER
         )
         if check:
             assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
@@ -139,8 +140,8 @@ def started(override):
         patch.setenv("MQTT_PORT", "0")  # the engine chooses free ports
         patch.setenv("AMQTT_PORT", "0")
         patch.setenv("PAGE_PORT", "0")
-        compose = DockerCompose(ROOT, "docker-compose.yml", build=True, wait=False)
-        everything = DockerCompose(ROOT, ["docker-compose.yml", str(override)])
+        compose = DockerCompose(FOLDER, "docker-compose.yml", build=True, wait=False)
+        everything = DockerCompose(FOLDER, ["docker-compose.yml", str(override)])
         try:
             compose.start()
             yield ComposeFleet(compose), ComposeFleet(everything)
@@ -151,11 +152,12 @@ def started(override):
 
 
 @contextmanager
-def own_project(copy, clone):
+def own_project(copy, deploy):
     """Copy the example with a documented command. Yield its folder, and a function that runs a command there."""
     fleet = os.environ["COMPOSE_PROJECT_NAME"]
     env = os.environ | {"FLEET": fleet, "COMPOSE_PROJECT_NAME": f"{fleet}-own"}
-    (clone / "deploy").symlink_to(ROOT / "deploy")
+    shutil.copytree(ROOT / "deploy" / "example", deploy / "example")
+    (deploy / "compose").mkdir()
 
     def run(line, cwd):
         done = subprocess.run(
@@ -165,7 +167,7 @@ def own_project(copy, clone):
         assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
         return done.stdout
 
-    folder = Path(run(f"{copy} && pwd", clone).strip())
+    folder = Path(run(f"{copy} && pwd", deploy / "compose").strip())
     try:
         yield folder, partial(run, cwd=folder)
     finally:

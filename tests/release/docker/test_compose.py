@@ -1,4 +1,4 @@
-"""The fleet of docker-compose.yml, tested with the commands of docs/features/compose.md."""
+"""The fleet of deploy/compose/, tested with the commands of docs/features/compose.md."""
 
 import json
 import os
@@ -39,7 +39,7 @@ def fleets(tmp_path_factory):
     (folder / "j-0-0.toml").chmod(0o644)
     for parent in (folder, folder.parent):
         parent.chmod(0o755)
-    text = override.replace("./deploy/compose", str(folder))
+    text = override.replace("./j-0-0", f"{folder}/j-0-0")
     (folder / "docker-compose.override.yml").write_text(text)
     with started(folder / "docker-compose.override.yml") as fleets:
         yield fleets
@@ -376,7 +376,7 @@ def test_own_sensor_model_and_agent_join_the_fleet(fleet, tmp_path):
         watch = "mosquitto_sub -p 1884 -v -C 1 -t plant/pump"
         fleet.until(lambda: fleet.run(watch), lambda said: said.endswith(f"{ending}\n"), ending)
 
-    with own_project("cp -r deploy/example my-pump && cd my-pump", tmp_path) as (folder, run):
+    with own_project("cp -r ../example my-pump && cd my-pump", tmp_path) as (folder, run):
         run("docker compose up -d")
         until_verdict("says version 1")
         assert "cases passed: 2" in run("docker compose run --rm model 2")

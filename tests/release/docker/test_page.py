@@ -1,4 +1,4 @@
-"""docker-compose.yml, its configuration and docs/features/compose.md agree with the demo. Needs no container engine."""
+"""deploy/compose/ and docs/features/compose.md agree with the demo. Needs no container engine."""
 
 import ast
 import os
@@ -25,8 +25,8 @@ from flockmq_broker.security.trust import Trust
 from tests.support.paths import ROOT
 
 DEPLOY = ROOT / "deploy" / "compose"
-SERVICES = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
-COMPOSE_FILES = [ROOT / "docker-compose.yml", *sorted(ROOT.glob("deploy/*/docker-compose.yml"))]
+SERVICES = yaml.safe_load((DEPLOY / "docker-compose.yml").read_text())["services"]
+COMPOSE_FILES = sorted(ROOT.glob("deploy/*/docker-compose.yml"))
 RELAYED = "j-1-1"
 PAGE = (ROOT / "docs" / "features" / "compose.md").read_text()
 
@@ -58,7 +58,7 @@ def test_map_is_that_of_the_demo(tmp_path):
         if device.name == RELAYED:
             plan = replace(floor.plan, file=str(DEPLOY / PLAN.name))
             source, target, _ = SERVICES[device.name]["volumes"][2].split(":")
-            assert (ROOT / source).read_bytes() == PLAN.read_bytes()
+            assert (DEPLOY / source).read_bytes() == PLAN.read_bytes()
             assert target == f"/etc/flockmq/{PLAN.name}"
         assert load(DEPLOY / f"{device.name}.toml").floor == replace(floor, plan=plan)
 
@@ -67,7 +67,7 @@ def test_map_is_that_of_the_demo(tmp_path):
 def test_each_container_has_its_own_configuration_and_volume(device):
     state = load(DEPLOY / f"{device}.toml").state
     assert SERVICES[device]["volumes"][:2] == [
-        f"./deploy/compose/{device}.toml:/etc/flockmq/device.toml:ro",
+        f"./{device}.toml:/etc/flockmq/device.toml:ro",
         f"{device}:{state}",
     ]
 
@@ -174,7 +174,7 @@ def test_images_of_others_are_pinned_and_their_files_exist():
         assert re.fullmatch(r"[\w/-]+:v?\d+\.\d+\.\d+", service["image"])
         files = [volume.partition(":")[0] for volume in service["volumes"] if volume[0] == "."]
         assert files
-        assert all((ROOT / name).is_file() for name in files)
+        assert all((DEPLOY / name).is_file() for name in files)
 
 
 def test_operator_publishes_the_first_shipped_model():

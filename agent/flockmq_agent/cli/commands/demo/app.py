@@ -28,7 +28,7 @@ def demo(
             help="swarm: rovers share obstacles, tasks and a model. "
             "hall: robots slow down for people that other devices see. city: road junctions forecast traffic.",
         ),
-    ] = DemoName.CITY,
+    ] = DemoName.SWARM,
     headless: Annotated[
         bool,
         typer.Option(

@@ -1,4 +1,4 @@
-"""Implements `flockmq demo`: options, clean-up and exit status.
+"""Implements `flockmq demo city`: options, clean-up and exit status.
 
 Ctrl-C ends a live demo with its figures so far and status 0. With `--headless`, or for any other signal, the status is
 128 plus the signal. In a live demo, a device killed by the user is restarted, like the device that the scenario kills;

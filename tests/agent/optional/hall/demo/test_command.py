@@ -44,6 +44,7 @@ def refusal(*arguments):
         (["hall", "--speed", "2"], "flockmq demo city"),
         (["swarm", "--stages"], "flockmq demo city"),
         (["swarm", "--seed", "2"], "flockmq demo hall"),
+        (["--stages"], "flockmq demo city"),
         (["--seed", "2"], "flockmq demo hall"),
         (["hal"], "hall"),
     ],

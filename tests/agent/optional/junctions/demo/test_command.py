@@ -1,4 +1,4 @@
-"""The command `flockmq demo` from end to end: five processes, faults, exit status and clean-up."""
+"""The command `flockmq demo city` from end to end: five processes, faults, exit status and clean-up."""
 
 import contextlib
 import json
