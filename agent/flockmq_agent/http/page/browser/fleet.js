@@ -121,13 +121,19 @@ export class Fleet {
     return commands.map(({ topic, value, why, age }) => ({ topic, why, age, text: briefly(value) }));
   }
 
+  /** Return what is wrong with the agents of a device, such as "the agent has crashed". */
+  agentFailures(name) {
+    const problems = this.figures.problems.filter(({ kind, level, device }) => kind === "agent" && level !== "note" && (device || this.reader.device) === name);
+    return problems.map(({ what }) => what);
+  }
+
   /** Return why the robot of a device that is up does not drive, as `{text, why, isBad, lacksPermit}`; otherwise null. */
   heldOf(name) {
     const { stop, reasons = [] } = this.resources.get(name) ?? {};
     if (this.states.get(name) !== "up" || !(stop || reasons.length)) return null;
-    const failures = this.figures.problems.filter(({ kind, level, device }) => kind === "agent" && level !== "note" && (device || this.reader.device) === name);
+    const failures = this.agentFailures(name);
     const lacksPermit = stop in STOPS || reasons.length > 0;
-    const [text, ...why] = [...(lacksPermit ? [STOPS[stop] ?? "may not move"] : []), ...failures.map(({ what }) => what), ...reasons];
+    const [text, ...why] = [...(lacksPermit ? [STOPS[stop] ?? "may not move"] : []), ...failures, ...reasons];
     return text ? { text, why: why.join("; "), isBad: stop === "unheard" || failures.length > 0, lacksPermit } : null;
   }
 

@@ -21,6 +21,7 @@ export class Inputs extends Polled {
   }
 
   update(fleet) {
+    this.fleet = fleet;
     this.device = fleet.reader.device;
     this.section.hidden = !fleet.devices().some(({ name, models, decision }) => name === this.device && (models.length || decision != null));
   }
@@ -35,7 +36,8 @@ export class Inputs extends Polled {
     const when = h("span");
     writeAge(when, askedAt - message.age);
     this.about.replaceChildren(`${[model, version].filter(Boolean).join(" ")} on ${this.device}, `, when);
-    fill(this.list, ...(problem ? [h("p", {}, "The model cannot run: ", ...prose(problem))] : Object.entries(inputs).map(table)));
+    const why = this.fleet.agentFailures(this.device)[0] ?? problem; // the problem would blame the settings for the missing readings
+    fill(this.list, ...(problem ? [h("p", {}, "The model cannot run: ", ...prose(why))] : Object.entries(inputs).map(table)));
   }
 }
 
