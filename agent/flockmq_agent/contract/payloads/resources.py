@@ -161,7 +161,7 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """What each blind camera is, such as `dark`, by its name and by that of its reading. These differ only for the
     unnamed one. Its scans and readings then do not satisfy `requires`."""
     stop: Annotated[str, Meta(max_length=16)] = ""
-    """The state of the operator's stop, such as `STOP_ON`; empty unless the device runs a swarm's folder."""
+    """The state of the operator's stop, such as `STOP_ON`; empty unless the device is a robot."""
     stop_reasons: Annotated[dict[Short, Text], Meta(max_length=STOP_REASONS_MAX)] = msgspec.field(
         default_factory=dict
     )

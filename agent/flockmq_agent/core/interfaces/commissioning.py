@@ -9,6 +9,8 @@ from flockmq_agent.contract.payloads.hall import HALL_PREFIX
 from flockmq_agent.contract.text.names import UNNAMED
 
 STOP_SETTING: Final = "flockmq-stop"
+STOP_ORDER: Final = "flockmq-stop-order"
+"""The last level of the topics that retain each stop and `go` by itself."""
 ZONES_SETTING: Final = "flockmq-zones"
 CAMERA_PREFIX: Final = "flockmq-camera-"
 OWN_SETTINGS: Final = f"{HALL_PREFIX}FRAME, {STOP_SETTING}, {ZONES_SETTING} and {CAMERA_PREFIX}NAME"

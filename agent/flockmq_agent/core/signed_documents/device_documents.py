@@ -6,10 +6,11 @@ import time
 from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.core.interfaces.commissioning import STOP_SETTING
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.signed_documents.conflicts import ConflictTracker
 from flockmq_agent.core.signed_documents.history import ManifestHistory
-from flockmq_agent.core.signed_documents.kinds import format_key
+from flockmq_agent.core.signed_documents.kinds import SETTING, format_key
 from flockmq_agent.core.signed_documents.lost_documents import Conflict, LostDocuments
 from flockmq_agent.core.signed_documents.restorer import ManifestRestorer
 from flockmq_broker.api.errors import PublishForbidden, Refused
@@ -69,6 +70,8 @@ class DeviceDocuments:
         kind, findings = self._kind, [*more]
         finding_keys = {finding.key for finding in findings}
         for key, last in self.history.of_revoked().items():
+            if self._is_stop(key):
+                continue
             what = kind.is_revoked.format(
                 by=last.operator, version=last.version, about=format_key(key)
             )
@@ -76,7 +79,8 @@ class DeviceDocuments:
             note = ProblemFinding("signed", what, do=do, level=NOTE, about=f"{kind.name} {key}")
             findings += [] if note.key in finding_keys else [note]
         for key, conflicts in self._lost.open_conflicts().items():
-            findings += [self._conflict_problem(key, conflict) for conflict in conflicts]
+            if not self._is_stop(key):
+                findings += [self._conflict_problem(key, conflict) for conflict in conflicts]
         for finding in findings:
             if finding.key not in self._logged:
                 logger.warning("%s: %s: %s", self._node.device, finding.what, finding.do)
@@ -104,6 +108,10 @@ class DeviceDocuments:
         for restorer in self._restorers.values():
             restorer.close()
 
+    def _is_stop(self, key: str) -> bool:
+        """Return whether a key is that of the swarm's stop, which neither a revocation nor a conflict ends."""
+        return self._kind is SETTING and key.rpartition("/")[2] == STOP_SETTING
+
     def _publish(self, topic: str, payload: bytes) -> None:
         try:
             self._node.publish_nowait(topic, payload)
@@ -123,6 +131,8 @@ class DeviceDocuments:
         )  # fmt: skip
 
     def _on_lost(self, key: str, version: PastVersion) -> None:
+        if self._is_stop(key):
+            return
         by = version.operator or "a program"
         self._note(
             self._kind.has_lost.format(by=by, version=version.version, about=format_key(key))

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from flockmq_agent.contract.local_topics import OPERATOR_CAUSE
+from flockmq_agent.contract.local_topics import OPERATOR_CAUSE, START_CAUSE
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReportEvent, StopEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -89,5 +89,7 @@ def _why_no_results(report: Mapping[str, Any]) -> str:
         return "the configuration has no [model]"
     if name not in report["models"]:
         return f"no version of {name} is published"
+    if why := report.get("stop_reasons", {}).get(START_CAUSE):
+        return f"{why}; switch on another device of its fleet"
     worker = report["worker"]
     return str(worker["problem"] or report["models"][name]["reason"] or worker["last_failure"])

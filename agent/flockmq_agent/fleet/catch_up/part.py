@@ -76,6 +76,10 @@ class CatchUpPart(Part, CatchesUp):
         devices = self._world.snapshot().status
         return self._has_addresses or any(name != self._world.device for name in devices)
 
+    def may_have_fleet(self) -> bool:
+        """Return whether other devices are known to exist, or mDNS may be about to bring a link."""
+        return self.has_fleet() or self._neighbourhood.expects_link_by_mdns()
+
     def is_worth_waiting(self) -> bool:
         if self._world.catch_up == CATCHING_UP:
             self._update()  # the first operation may come before the first comparison
@@ -103,7 +107,7 @@ class CatchUpPart(Part, CatchesUp):
         report["catch_up"] = self._world.catch_up
 
     def problems(self) -> Iterator[ProblemFinding]:
-        if self._world.catch_up == CATCHING_UP and (self._links or self._may_have_fleet()):
+        if self._world.catch_up == CATCHING_UP and (self._links or self.may_have_fleet()):
             awaited = ", ".join(self._awaited())
             yield ProblemFinding(
                 CATCH_UP, "catching up, so its view of the fleet may be out of date",
@@ -141,9 +145,6 @@ class CatchUpPart(Part, CatchesUp):
             return POLL_S if time.monotonic() < self._deadline_s else SLOW_POLL_S
         return SLOW_POLL_S if self._links and not self._known_neighbours() else None
 
-    def _may_have_fleet(self) -> bool:
-        return self.has_fleet() or self._neighbourhood.expects_link_by_mdns()
-
     def _awaited(self) -> list[str]:
         return sorted(name for name, is_matched in self._links.items() if not is_matched)
 
@@ -164,7 +165,7 @@ class CatchUpPart(Part, CatchesUp):
         is_late = state == CATCHING_UP and time.monotonic() >= self._deadline_s
         if any(self._links[name] for name in neighbours) and (is_late or not self._awaited()):
             return CAUGHT_UP
-        expects_link = self._is_starting and not is_late and self._may_have_fleet()
+        expects_link = self._is_starting and not is_late and self.may_have_fleet()
         return CATCHING_UP if self._awaited() or expects_link else ALONE
 
     def _update(self) -> None:

@@ -9,16 +9,17 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from flockmq_agent.contract.local_topics import OPERATOR_CAUSE, OPERATOR_KEYS_TOPIC, SETTINGS_TOPIC
+from flockmq_agent.contract.local_topics import OPERATOR_KEYS_TOPIC, SETTINGS_TOPIC
 from flockmq_agent.core.config.swarm_folder import config_files
 from flockmq_agent.core.interfaces.commissioning import (
+    STOP_ORDER,
     STOP_SETTING,
     ZONES_SETTING,
     ApplyOverride,
     is_hall,
 )
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import HallChangedEvent, NoteEvent, StopEvent
+from flockmq_agent.core.parts.events import HallChangedEvent, NoteEvent, StopSettingEvent
 from flockmq_agent.core.parts.protocols import OverridesConfig
 from flockmq_agent.core.signed_documents.kinds import SETTING
 from flockmq_agent.fleet.settings.halls import Halls
@@ -39,7 +40,7 @@ class SettingsPart(Part, OverridesConfig):
         self._local_device = context.local_device
         self._world = context.world
         tls = context.tls
-        self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
+        self.trust = tls.seals.models if tls is not None and tls.seals is not None else None
         self._state = Path(context.config.state)
         self._note = lambda text: context.parts.emit(NoteEvent(text))
         self._emit = context.parts.emit
@@ -48,8 +49,7 @@ class SettingsPart(Part, OverridesConfig):
         """By the setting of each hall: the keys of `[floor]` that it replaces."""
         self._settings: SettingStore | None = None
         self._overrides: Overrides | None = None
-        self._is_rover = bool(context.config.swarm)
-        self._config_files = config_files(has_swarm_folder=self._is_rover)
+        self._config_files = config_files(has_swarm_folder=bool(context.config.swarm))
         self._followers: dict[str, ApplyOverride] = {}
 
     def follow(self, name: str, apply: ApplyOverride) -> None:
@@ -64,9 +64,9 @@ class SettingsPart(Part, OverridesConfig):
 
     async def start(self) -> None:
         """Restore the stored settings, and apply those that the mesh currently retains."""
-        if self._trust is not None:  # a key replaced for a model is invalid for settings too
+        if self.trust is not None:  # a key replaced for a model is invalid for settings too
             for topic, payload, _ in self._local_device.node.retained_entries("flock/v1/+/model/+"):
-                self._trust.learn_key(topic, payload)
+                self.trust.learn_key(topic, payload)
         if (self._state / SETTING.file).exists():
             self._loaded()
         for kind in ("unconfirmed-setting", "setting", "device-setting"):
@@ -78,13 +78,17 @@ class SettingsPart(Part, OverridesConfig):
         """See `SettingStore.in_force`."""
         return {} if self._settings is None else self._settings.in_force()
 
+    def payload_of(self, key: str) -> bytes:
+        """See `SettingStore.payload_of`."""
+        return b"" if self._settings is None else self._settings.payload_of(key)
+
     def current(self, topic_filter: str) -> CurrentValues:
         """Return the report of all settings, or of the operators' keys, to a client that subscribes to it."""
-        if topic_filter == OPERATOR_KEYS_TOPIC and self._trust is not None:
+        if topic_filter == OPERATOR_KEYS_TOPIC and self.trust is not None:
             keys = {
                 operator: {"number": number, "key": key, "serial": serial}
-                for operator, (number, key, serial) in self._trust.newest_keys().items()
-                if not self._trust.is_revoked(serial)
+                for operator, (number, key, serial) in self.trust.newest_keys().items()
+                if not self.trust.is_revoked(serial)
             }
             return [(OPERATOR_KEYS_TOPIC, msgspec.json.encode(keys), 1)]
         if topic_filter != SETTINGS_TOPIC:
@@ -111,6 +115,8 @@ class SettingsPart(Part, OverridesConfig):
         self._take(message.topic, message.payload)
 
     def _take(self, topic: str, payload: bytes) -> None:
+        if topic.endswith(f"/{STOP_ORDER}"):
+            return  # `stop_signal` keeps these
         if payload or self._settings is not None:
             self._loaded().take(topic, payload)
 
@@ -129,9 +135,8 @@ class SettingsPart(Part, OverridesConfig):
                 key for key in ("walls", "solid", "zones") if key in (value or ())
             ]
             self._emit(HallChangedEvent())
-        elif name == STOP_SETTING and self._is_rover:
-            why = "" if value in (None, False) else "an operator has stopped the swarm"
-            self._emit(StopEvent(OPERATOR_CAUSE, why))
+        elif name == STOP_SETTING:
+            self._emit(StopSettingEvent())
         elif self._overrides is not None:
             self._overrides.take(name, value, is_confirmed=is_confirmed)
 
@@ -144,7 +149,7 @@ class SettingsPart(Part, OverridesConfig):
             self._settings = SettingStore(
                 self._local_device,
                 self._world,
-                self._trust,
+                self.trust,
                 self._state,
                 self._note,
                 self._on_value,

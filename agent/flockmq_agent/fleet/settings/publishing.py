@@ -20,7 +20,7 @@ from flockmq_agent.core.interfaces.commissioning import (
 )
 from flockmq_agent.core.signed_documents.backbone import open_backbone_session
 from flockmq_agent.core.signed_documents.kinds import SETTING, key_of
-from flockmq_agent.core.signed_documents.own_documents import remember_setting
+from flockmq_agent.core.signed_documents.own_documents import last_published, remember_setting
 from flockmq_agent.core.signed_documents.resigning import sign_again
 from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
 from flockmq_agent.core.signed_documents.selection import read_document
@@ -35,9 +35,10 @@ from flockmq_agent.fleet.settings.setting import (
     encode_value,
     read_setting,
 )
+from flockmq_agent.fleet.settings.stop_set import order_filter, order_topic, read_order, seen_with
 from flockmq_broker.api.runtime import time_limit, wall_ms
 from flockmq_broker.api.security import ManifestSignatureError
-from flockmq_broker.api.topics import classify, parse, setting_topic
+from flockmq_broker.api.topics import classify, parse, setting_topic, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -94,7 +95,7 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
         FlockmqError: The identity cannot be used.
     """
     value = _checked(change)
-    fleet = await fetch_retained(access, [*SIGNER_TOPICS, DEVICES])
+    fleet = await fetch_retained(access, [*SIGNER_TOPICS, DEVICES, order_filter()])
     if SETTINGS_TOPIC not in fleet.retained:
         raise NoDevice(f"{fleet.device} on {access} lists no settings; connect to another device")
     topic = setting_topic(site=fleet.site, name=change.name, device=change.device)
@@ -107,13 +108,18 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
         signer.check_after(topic, change.after)
     counter = await asyncio.to_thread(signer.next_counter, topic)
     if (change.name, value) == (STOP_SETTING, b"true"):
-        # `go` adds only 1 to the last stop that it knows, so a later stop beyond a partition outlasts it.
+        # Only for 0.15.0: it obeys the highest counter, and `go` adds only 1 to that of the last stop that it knows.
         counter = max(counter, wall_ms())
-    payload = await asyncio.to_thread(_sign, signer, topic, change, value, counter, unconfirmed)
-    earlier = await sign_again(signer, [topic])
-    others = await publish_retained(access, topic, payload, "setting", earlier)
+    payload = await asyncio.to_thread(
+        _sign, signer, topic, change, value, counter, unconfirmed, fleet.retained
+    )
+    further = await sign_again(signer, [topic])
+    if is_order := key_of(topic) == STOP_SETTING:
+        further.insert(0, (order_topic(fleet.site, read_order(fleet.site, payload).id), payload))
+    others = await publish_retained(access, topic, payload, "setting", further)
     await asyncio.to_thread(remember_setting, access.identity, topic, payload)
-    signer.check_conflicts(topic, payload, others)
+    if not is_order:  # concurrent orders all count
+        signer.check_conflicts(topic, payload, others)
     return SettingResult(change.name, fleet.site, counter, change.device or None)
 
 
@@ -149,6 +155,7 @@ async def publish_setting_to_sites(
                 value,
                 counter,
                 _unconfirmed_at_backbone(topic, session.signer, session.retained),
+                session.retained,
             )
             for topic in topics
         }
@@ -240,6 +247,20 @@ async def _ask_for_devices(access: FleetAccess, site: str) -> dict[str, bytes]:
     return statuses
 
 
+def _seen_orders(signer: Signer, topic: str, retained: Mapping[str, bytes]) -> tuple[str, ...]:
+    """Return the ids of the stops and `go`s that the device has, and of those that the operator has sent anywhere."""
+    site = parse(topic)["site"]
+    is_order = topic_matcher(order_filter(site))
+    payloads = [payload for at, payload in retained.items() if at == topic or is_order(at)]
+    if signer.identity is not None and (own := last_published(signer.identity, topic)):
+        payloads.append(own.payload)
+    orders = []
+    for payload in payloads:
+        with contextlib.suppress(ManifestSignatureError, SettingError):
+            orders.append(read_order(site, payload))
+    return seen_with(orders)
+
+
 def _sign(
     signer: Signer,
     topic: str,
@@ -247,6 +268,7 @@ def _sign(
     value: bytes,
     counter: int,
     unconfirmed: _Unconfirmed | None,
+    retained: Mapping[str, bytes],
 ) -> bytes:
     """Encode and sign a setting, and return the payload to publish."""
     site, now_ms, replaces = parse(topic)["site"], wall_ms(), signer.replaces(topic)
@@ -266,7 +288,8 @@ def _sign(
             with contextlib.suppress(SettingError):  # devices have ignored it, too
                 current = read_setting(document.data).read()
         value = encode_value(change.revise(current))
+    seen = _seen_orders(signer, topic, retained) if key_of(topic) == STOP_SETTING else ()
     setting = Setting(
-        site, change.name, counter, now_ms, msgspec.Raw(value), replaces, change.device
+        site, change.name, counter, now_ms, msgspec.Raw(value), replaces, change.device, seen
     )
     return signer.sign(topic, msgspec.json.encode(setting), now_ms)

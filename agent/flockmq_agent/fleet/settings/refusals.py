@@ -68,10 +68,9 @@ def _problem(topic: str, error: Exception) -> ProblemFinding:
     if is_hall(ids["name"]):
         what, command = f"{what}, so the previous floor plan still applies", "`flockmq hall set`"
     elif key == STOP_SETTING:
-        what, command = (
-            f"{what}, so the last stop or go has no effect",
-            "`flockmq swarm stop` or `go`",
-        )
+        command = "`flockmq swarm stop` or `go`"
+        if isinstance(error, DocumentRefusedError):
+            what = f"{what}, so a go has no effect; a stop still applies"
     if isinstance(error, DocumentRefusedError):
         why = "it was signed with a key that its operator has replaced"
         do = f"run {command} again; if no operator has made this change, revoke the one who signed it"

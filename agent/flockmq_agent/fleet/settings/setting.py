@@ -34,6 +34,9 @@ an estimate, not measured."""
 HALL_BYTES_MAX: Final = 224 * 1024
 """Maximum size of the setting that holds a floor plan. It must fit into one message together with its signature, and
 has room for over 2,000 shelves with their heights."""
+SEEN_MAX: Final = 200
+"""Maximum earlier orders that a stop or `go` lists, which take 4 kB. A stopped rover that misses more of them stops the
+site again when it returns."""
 SHOWN_CHARACTERS: Final = 100
 """Maximum length of a value as shown in lists and in the history."""
 _COMMA: Final = re.compile(r"[+-]?\d+(?:[, '_]\d+)+")
@@ -55,6 +58,8 @@ class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
     """SHA-256 of the setting that its operator replaced, hexadecimal; empty if there was none."""
     device: Id | Literal[""] = ""
     """The single device that the setting applies to; empty for all devices."""
+    seen: Annotated[tuple[Id, ...], Meta(max_length=SEEN_MAX)] = ()
+    """Only for the swarm's stop: see `stop_set.py`."""
 
     @property
     def key(self) -> str:

@@ -150,6 +150,10 @@ class SettingStore:
             for key, setting in current
         }
 
+    def payload_of(self, key: str) -> bytes:
+        """Return the current setting as it was published; empty if there is none."""
+        return self._current[key].payload if key in self._current else b""
+
     def report(self) -> bytes:
         """Return all settings with their history, as JSON."""
         past = self._history.past()

@@ -14,18 +14,22 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from flockmq_agent.contract.catch_up import ALONE
 from flockmq_agent.contract.local_topics import (
     MODEL_CAUSE,
     MOTORS_TOPIC,
     OPERATOR_CAUSE,
+    START_CAUSE,
     STOP_TOPIC,
 )
 from flockmq_agent.contract.payloads.problem import NOTE, TEXT_CHARACTERS_MAX
 from flockmq_agent.contract.payloads.resources import STOP_OFF, STOP_ON, STOP_UNHEARD
+from flockmq_agent.core.config.swarm_folder import config_files
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ResourcesChangedEvent, StopEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.fleet.stop_signal.permit import STOPPED, Permit
+from flockmq_agent.fleet.stop_signal.operators import OperatorWatch
+from flockmq_agent.fleet.stop_signal.permit import STOPPED, UNINFORMED, Permit
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
@@ -55,23 +59,35 @@ class StopSignalPart(Part):
     def __init__(self, context: PartContext) -> None:
         self._local_device = context.local_device
         self._emit = context.parts.emit
-        self._is_rover = bool(context.config.swarm)
-        self._is_robot = self._is_rover or bool(context.config.command)
-        self._permit = Permit("")
+        config = context.config
+        self._world, self._config_files = (
+            context.world,
+            config_files(has_swarm_folder=bool(config.swarm)),
+        )
+        self._is_robot = config.is_robot
+        self._noun = "rover" if config.swarm else "robot"
+        self._permit = Permit("", drives_alone=config.drive_alone)
+        self._watch = (
+            OperatorWatch(context, self._permit, self._publish) if self._is_robot else None
+        )
         self._signal: dict[str, str] | None = None
         self._motors_have_stopped = False
         self._announced = self._state()
         self._changed = asyncio.Event()
 
     def listens(self) -> Listeners:
-        return {StopEvent: self._on_stop, "local": self._on_local}
+        if self._watch is None:
+            return {StopEvent: self._on_stop}
+        return {StopEvent: self._on_stop, "local": self._on_local, **self._watch.listens()}
 
     async def start(self) -> None:
         self._signal = None
         self._publish()
+        if self._watch is not None:
+            self._watch.start()
 
     def runs(self) -> PartTasks:
-        return {"stop signal": self._announce} if self._is_robot else {}
+        return {} if self._watch is None else {"stop signal": self._announce, **self._watch.runs()}
 
     def report(self, report: dict[str, Any]) -> None:
         if self._is_robot:
@@ -85,13 +101,18 @@ class StopSignalPart(Part):
 
     def problems(self) -> Iterator[ProblemFinding]:
         if self._permit.operators == STOPPED:
+            do = "run `flockmq swarm go` to resume"
+            yield ProblemFinding("stop", f"the {self._noun} is stopped", STOPPED, do, NOTE)
+        elif self._permit.operators == UNINFORMED and self._world.catch_up == ALONE:
             yield ProblemFinding(
-                "stop", "the rover is stopped", STOPPED, "run `flockmq swarm go` to resume", NOTE
-            )
+                "stop", f"the {self._noun} waits for its fleet", UNINFORMED,
+                f"switch on another device, or run `flockmq swarm go` at this one; to let it start alone, write "
+                f"drive_alone = true at the top of {self._config_files}", NOTE,
+            )  # fmt: skip
 
     def _state(self) -> tuple[str, dict[str, str]]:
         """Return `stop` and `stop_reasons` of the device's resources."""
-        stop = STOP_OFF if self._is_rover else ""
+        stop = STOP_OFF
         if self._permit.operators == STOPPED:
             stop = STOP_ON if self._motors_have_stopped else STOP_UNHEARD
         reasons = self._permit.reasons.items()
@@ -100,12 +121,10 @@ class StopSignalPart(Part):
     def _on_stop(self, stop: StopEvent) -> None:
         if stop.cause == MODEL_CAUSE:
             self._permit.sensors = stop.why
-        elif stop.cause == OPERATOR_CAUSE:
-            self._permit.follow_stops(is_stopped=bool(stop.why), is_current=True)
-        self._publish()
+            self._publish()
 
     def _on_local(self, message: Delivered, _: object) -> None:
-        if message.topic != MOTORS_TOPIC:
+        if message.topic != MOTORS_TOPIC or message.rebuild:
             return
         try:
             motors = msgspec.json.decode(message.payload, type=_Motors)
@@ -119,8 +138,12 @@ class StopSignalPart(Part):
     def _publish(self) -> None:
         self._motors_have_stopped &= self._permit.operators == STOPPED
         if (signal := self._permit.signal) != self._signal:
-            self._signal = signal
+            before, self._signal = self._signal or {}, signal
             self._local_device.publish_local(STOP_TOPIC, signal)
+            # A new cause goes first, so that the robot is never free between two of them.
+            for cause in sorted((OPERATOR_CAUSE, START_CAUSE), key=lambda each: each not in signal):
+                if signal.get(cause) != before.get(cause):
+                    self._emit(StopEvent(cause, signal.get(cause, "")))
         self._changed.set()
 
     async def _announce(self) -> None:

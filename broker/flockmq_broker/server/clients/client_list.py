@@ -6,7 +6,6 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.server.links.link import claimed_device
-from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
@@ -58,16 +57,6 @@ def list_clients(sessions: Iterable[Session]) -> list[ClientRow]:
 def count_connected(sessions: Iterable[Session]) -> int:
     """Return the number of connected clients."""
     return sum(session.output is not None for session in _clients(sessions))
-
-
-def has_exact_subscriber(sessions: Iterable[Session], topic: str) -> bool:
-    """Return whether a connected client, other than a command of flockmq or a bridge, has a topic as a filter."""
-    return any(
-        topic in session.subscriptions
-        and session.output is not None
-        and not (session.is_bridge or session.sent_id.startswith(COMMANDS_PREFIX))
-        for session in _clients(sessions)
-    )
 
 
 def writers_of(sessions: Iterable[Session], topic: str) -> list[str]:

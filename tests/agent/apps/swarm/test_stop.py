@@ -12,17 +12,16 @@ from flockmq.testing import LocalFleet, LocalSwarm
 from flockmq_agent.apps.swarm.template import create_swarm
 from flockmq_agent.cli.board.update_trial import signs_in
 from flockmq_agent.cli.commands.swarm.stop import Confirmations
-from flockmq_agent.contract.local_topics import STOP_TOPIC
+from flockmq_agent.contract.local_topics import MOTORS_TOPIC, STOP_TOPIC
 from flockmq_agent.core.reports.activity import VARIABLE, read_activity
 from flockmq_agent.fleet.activity.part import ActivityPart
-from flockmq_agent.fleet.settings.part import SettingsPart
-from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
-from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from tests.agent.apps.swarm.live import own_swarm
+from tests.agent.fleet.stop_signal.robots import order
 from tests.agent.optional.hall.commands.robots import curve_settings
 from tests.support.program import run_cli, running
 
 POSE = "flock/v1/farm/sensor/{}/pose"
+SPEED = {"topic": "speed", "value": 0.2}
 STOPPED = {"operator": "an operator has stopped the swarm"}
 
 
@@ -36,13 +35,8 @@ def reasons_of(device):
     return json.loads(device.node.retained_entry(STOP_TOPIC).payload)
 
 
-async def operate(device, verb):
-    return await asyncio.to_thread(run_cli, "swarm", verb, "-p", device.port, "--within", 60)
-
-
-async def set_stop(device, value):
-    access = NodeAccess(device.node, None, device._parts.require(SettingsPart).current)
-    await publish_setting(access, SettingChange("flockmq-stop", value))
+async def operate(device, verb, within_s=60):
+    return await asyncio.to_thread(run_cli, "swarm", verb, "-p", device.port, "--within", within_s)
 
 
 @pytest.mark.slow
@@ -82,14 +76,14 @@ async def test_stop_holds_only_rovers_outlasts_a_restart_and_is_in_the_status(fo
     async with LocalFleet() as fleet:
         await fleet.add_device({"device": "camera"})
         await fleet.add_device({"device": "r1", "swarm": str(folder)})
-        await set_stop(fleet.device("camera"), "true")
+        await order(fleet.device("camera"), "true")
         await asyncio.sleep(10)
         assert stopped_rovers() == ["r1"]
         fleet.cut("r1")
         await fleet.restart("r1")
         assert reasons_of(fleet.device("r1")) == STOPPED
         await fleet.heal()
-        await set_stop(fleet.device("camera"), "null")
+        await order(fleet.device("camera"), "null")
         await asyncio.sleep(10)
         assert (reasons_of(fleet.device("r1")), stopped_rovers()) == ({}, [])
 
@@ -106,14 +100,14 @@ async def test_go_beyond_a_partition_does_not_lift_a_stop_that_it_has_not_seen(
         r2 = await fleet.add_device({"device": "r2", "swarm": str(folder)})
         fleet.cut("r2")
         for value in before:
-            await set_stop(r1, value)
-        await set_stop(r2, "true")
+            await order(r1, value)
+        await order(r2, "true")
         for value in after:
-            await set_stop(r1, value)
+            await order(r1, value)
         await fleet.heal()
         await asyncio.sleep(10)
         assert reasons_of(r1) == reasons_of(r2) == STOPPED
-        await set_stop(r1, "null")
+        await order(r1, "null")
         await asyncio.sleep(10)
         assert reasons_of(r1) == reasons_of(r2) == {}
 
@@ -127,7 +121,7 @@ async def test_update_of_a_stopped_rover_needs_no_results(folder, monkeypatch):
         device._parts.require(ActivityPart)._results_s.extend([time.monotonic()] * 2)
         await asyncio.sleep(2)
         assert signs_in(read_activity(file)).has_results
-        await set_stop(device, "true")
+        await order(device, "true")
         await asyncio.sleep(2)
         assert not signs_in(read_activity(file)).has_results
 
@@ -154,10 +148,10 @@ def answers_of(*, is_stop, state="up", **resources):
         "farm/status/a": status | {"state": state},
         "farm/status/camera": status,
         "town/status/b": status,
-        "farm/resources/camera": usage | {"release": "0.14.0"},
+        "farm/resources/camera": usage | {"release": "0.16.0"},
     }
     if resources:
-        messages["farm/resources/a"] = usage | {"release": "0.14.0"} | resources
+        messages["farm/resources/a"] = usage | {"release": "0.16.0"} | resources
     for topic, value in messages.items():
         assert not answers.is_complete() or topic == "farm/resources/a"
         answers.update(f"flock/v1/{topic}", json.dumps(value).encode())
@@ -170,6 +164,31 @@ def answers_of(*, is_stop, state="up", **resources):
         ({"is_stop": True, "stop": "on"}, "", True),
         ({"is_stop": False, "stop": "off"}, "", True),
         ({"is_stop": True, "stop": "off"}, "may still be moving", False),
+        (
+            {"is_stop": True, "stop": "unheard"},
+            "has not reported that the motors have stopped",
+            False,
+        ),
+        (
+            {"is_stop": True, "stop": "unheard", "commands": [SPEED]},
+            "publishes 0.2 on speed",
+            False,
+        ),
+        (
+            {"is_stop": True, "stop": "on", "release": "0.15.0"},
+            "cannot tell whether the motors",
+            True,
+        ),
+        (
+            {"is_stop": True, "commands": [SPEED], "release": "0.15.0"},
+            "does not stop a [[command]]",
+            True,
+        ),
+        (
+            {"is_stop": False, "stop": "off", "stop_reasons": {"start": "?"}},
+            "is still stopped",
+            False,
+        ),
         ({"is_stop": False, "stop": "unheard"}, "is still stopped", False),
         ({"is_stop": True}, "does not answer", False),
         ({"is_stop": True, "state": "down"}, "it is down", True),
@@ -182,15 +201,6 @@ def test_each_device_that_may_be_a_rover_must_confirm(case, why, is_complete):
     assert list(answers.unconfirmed()) == (["a"] if why else [])
     assert why in answers.unconfirmed().get("a", "")
     assert answers.is_complete() == is_complete
-
-
-@pytest.mark.slow
-async def test_stop_warns_of_a_rover_whose_agent_does_not_listen(folder):
-    async with LocalFleet() as fleet:
-        done = await operate(await fleet.add_device({"device": "r1", "swarm": str(folder)}), "stop")
-        assert done.code == 0 and "warning: no agent of r1 listens" in done.out
-        assert "stopped:" not in done.out
-        assert "resumed: r1" in (await operate(fleet.device("r1"), "go")).out
 
 
 @pytest.mark.slow
@@ -210,49 +220,29 @@ def test_publishing_says_that_it_waits_for_a_stopped_swarm(folder):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("client_id", "topic_filter", "obeys"),
-    [
-        ("driver", STOP_TOPIC, True),
-        ("recorder", "#", False),
-        ("recorder", "local/flockmq/#", False),
-        ("recorder", f"{STOP_TOPIC}/#", False),
-        ("recorder", "local/+/stop", False),
-        ("worker", f"$share/group/{STOP_TOPIC}", False),
-        ("flockmq-sub", STOP_TOPIC, False),
-    ],
-)
-async def test_only_an_agent_that_names_the_stop_signal_obeys(
-    folder, client_id, topic_filter, obeys
-):
+async def test_rover_is_stopped_only_once_its_agent_says_so(folder):
     async with LocalFleet() as fleet:
         r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
-        async with aiomqtt.Client("127.0.0.1", r1.port, identifier=client_id) as client:
-            await client.subscribe(topic_filter)
+        async with aiomqtt.Client("127.0.0.1", r1.port) as agent:
+            await agent.subscribe(STOP_TOPIC)
+            await agent.publish(MOTORS_TOPIC, '{"stopped": true}', qos=1)  # before the stop
+            done = await operate(r1, "stop", within_s=1)
+            assert done.code and "not confirmed by r1" in done.err
+            assert "stopped:" not in done.out
+            for report in "true", '{"stopped": true}':
+                await agent.publish(MOTORS_TOPIC, report, qos=1)
             done = await operate(r1, "stop")
-    assert (done.code, "no agent of r1 listens" in done.out) == (0, not obeys)
-    assert ("stopped: r1" in done.out) == obeys
+            assert (done.code, done.out.splitlines()[-1]) == (0, "stopped: r1")
+        assert "resumed: r1" in (await operate(r1, "go")).out
 
 
 @pytest.mark.slow
-async def test_stored_session_of_an_absent_agent_does_not_obey(folder):
+async def test_robot_with_a_command_is_stopped_once_its_machine_reports_the_pause():
+    state = {"topic": "agv/state", "field": "paused"}
+    pause = {"topic": "agv/do", "at": 0, "until": 0.3, "on": "pause", "off": "go", "state": state}
     async with LocalFleet() as fleet:
-        r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
-        async with aiomqtt.Client(
-            "127.0.0.1", r1.port, identifier="driver", clean_session=False
-        ) as agent:
-            await agent.subscribe(STOP_TOPIC, qos=1)
-        assert "no agent of r1 listens" in (await operate(r1, "stop")).out
-
-
-@pytest.mark.slow
-async def test_stop_lists_the_robots_that_it_does_not_cover(folder):
-    async with LocalFleet() as fleet:
-        r1 = await fleet.add_device(curve_settings() | {"swarm": str(folder)})
-        await fleet.add_device(curve_settings(topic="lift") | {"device": "forklift"})
-        await fleet.add_device({"device": "camera"})
-        await fleet.agreed()
-        done = await operate(r1, "stop")
-        assert done.code == 0 and "warning: the stop does not cover forklift; " in done.out
-        assert "stopped:" not in done.out
-        assert "forklift" not in (await operate(r1, "go")).out
+        r1 = await fleet.add_device(curve_settings(pause=pause))
+        done = await operate(r1, "stop", within_s=1)
+        assert done.code and "not confirmed by r1" in done.err
+        await r1.node.publish("agv/state", b'{"paused": true}')
+        assert "stopped: r1" in (await operate(r1, "stop")).out

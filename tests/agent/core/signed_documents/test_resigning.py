@@ -148,7 +148,7 @@ async def test_refused_stop_is_a_problem_in_the_fleet_until_it_is_set_again(flee
     async with running(fleet, "b") as b:
         await change(fleet, "laptop", b, SPEED, 1)
         async with running(fleet, "a", b) as a:
-            what = f"the setting {STOP} is refused, so the last stop or go has no effect"
+            what = f"the setting {STOP} is refused, so a go has no effect; a stop still applies"
             await until(lambda: refusals(a) == refusals(b) == [("b", what)], "the problem")
             await change(fleet, "desk", b, STOP, value=True)
             await has(b, STOP, value=True)

@@ -13,7 +13,7 @@ import msgspec
 
 from flockmq_agent.cli.output.text import printable
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.contract.local_topics import READERS_TOPIC
+from flockmq_agent.contract.local_topics import READERS_TOPIC, START_CAUSE
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, Resources, Status, decode
 from flockmq_agent.contract.payloads.problem import NOTE, READER
 from flockmq_agent.contract.payloads.resources import STOP_OFF
@@ -151,6 +151,11 @@ class RolloutView:
             if resources.stop and resources.stop != STOP_OFF:
                 why = "the swarm is stopped; run `flockmq swarm go` when it is safe to drive"
                 delays["stop"] = f"{WINDOW_WAITS}, and {why}"
+                continue
+            if why := resources.stop_reasons.get(START_CAUSE, ""):
+                delays["start"] = printable(
+                    f"{WINDOW_WAITS}; on {device}, {why}; run `flockmq swarm go` there"
+                )
                 continue
             for problem in filter(_prevents_results, resources.problems):
                 why = printable(f"{problem.what}: {problem.why}; {problem.do}")

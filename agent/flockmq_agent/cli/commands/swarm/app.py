@@ -133,13 +133,13 @@ def publish(
 @app.command()
 @connects_to_any_device
 def stop(connection: ConnectionOptions, within: ConfirmWithin = CONFIRM_S) -> None:
-    """Stop all rovers until you run `flockmq swarm go`.
+    """Stop all robots until you run `flockmq swarm go`.
 
     This is not an emergency stop, because it depends on the network.
 
-    Every device in the site that runs a swarm folder stops its rover. The rover stays stopped after a restart. A device
-    that is out of reach stops its rover once it is reached again. The command fails if any device has not confirmed the
-    stop, and lists those devices.
+    It applies to every device in the site that runs a swarm folder or has a [[command]], also after a restart. A device
+    that is out of reach stops once it is reached again. The command lists each robot that has not reported that its
+    motors have stopped, and then fails.
     """
     from flockmq_agent.cli.commands.swarm.stop import change_stop
 
@@ -149,7 +149,11 @@ def stop(connection: ConnectionOptions, within: ConfirmWithin = CONFIRM_S) -> No
 @app.command()
 @connects_to_any_device
 def go(connection: ConnectionOptions, within: ConfirmWithin = CONFIRM_S) -> None:
-    """Let the rovers resume after `flockmq swarm stop`."""
+    """Let the robots resume after `flockmq swarm stop`.
+
+    This lifts the stops that the connected device has, and those that you have sent with the same identity. It also
+    releases that device if it has found no neighbour since its start.
+    """
     from flockmq_agent.cli.commands.swarm.stop import change_stop
 
     run_async(change_stop(connection.target(), within, is_stop=False))

@@ -82,7 +82,7 @@ class Command:
         self.fallback_since_ns = self._published_ns = now_ns = time.monotonic_ns()
         self._fallbacks = 0
         self.held_by = ""
-        """The reason of an operator's stop, while that keeps the command at its safest value."""
+        """Why the robot has no permit, while that keeps the command at its safest value."""
         self._checked: tuple[FloorBasis, OfGround] | None = None
         """The last ground that was checked ahead of its result."""
         self._result = Result(

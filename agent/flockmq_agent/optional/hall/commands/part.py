@@ -24,7 +24,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq_agent.contract.errors import ConfigError
-from flockmq_agent.contract.local_topics import OPERATOR_CAUSE
+from flockmq_agent.contract.local_topics import MODEL_CAUSE
+from flockmq_agent.contract.payloads.resources import STOP_ON, STOP_UNHEARD
 from flockmq_agent.core.config.own_sensors import own_sensors
 from flockmq_agent.core.optional_names.commands import curve_warning, unsafe_fallback
 from flockmq_agent.core.parts.base import Part
@@ -91,6 +92,8 @@ class CommandsPart(Part):
             self._node.leased_topics.own(table.topic, is_exclusive=bool(table.safe))
             if warning := curve_warning(table):
                 logger.warning("[[command]] %s: %s", table.topic, warning)
+        self._holds: dict[str, str] = {}
+        """By cause: why the robot has no permit; empty once that cause has ended."""
         self._wills: list[RegisteredWill] = []
         self._curves = [
             CurveRunner(
@@ -114,6 +117,9 @@ class CommandsPart(Part):
             command.on_switch = self._switched.set
             command.on_publish.append(partial(_note_problems, problems))
             command.on_publish.append(partial(self._tell_history, command, pauser))
+        for pauser in self._pausers:
+            pauser.on_report = self._switched.set
+        self._has_agent = bool(config.swarm)
         self._of_model = [command for command in self._commands if not command.config.curve]
         self._positions: dict[str, tuple[Sequence[TensorInfo], OutputPosition]] = {}
         """By `output`: the outputs of the model that gave the last result, and where the number is in them."""
@@ -161,7 +167,10 @@ class CommandsPart(Part):
 
     def resources(self, resources: Resources) -> Resources:
         statuses = tuple(command.status for command in self._commands)
-        return msgspec.structs.replace(resources, commands=statuses)
+        stop, paused = resources.stop, sum(bool(each.latch.reported) for each in self._pausers)
+        if stop == STOP_UNHEARD and paused == len(self._commands) and not self._has_agent:
+            stop = STOP_ON  # each machine has reported its pause
+        return msgspec.structs.replace(resources, commands=statuses, stop=stop)
 
     def problems(self) -> Iterator[ProblemFinding]:
         for pauser in self._pausers:
@@ -217,8 +226,10 @@ class CommandsPart(Part):
             command.on_sight()
 
     def _on_stop(self, stop: StopEvent) -> None:
-        for command in self._commands if stop.cause == OPERATOR_CAUSE else ():
-            command.hold(stop.why)
+        if stop.cause != MODEL_CAUSE:  # each command checks its own evidence
+            self._holds[stop.cause] = stop.why
+            for command in self._commands:
+                command.hold(next(filter(None, self._holds.values()), ""))
 
     def _check_ground(self, basis: FloorBasis) -> None:
         for command in self._of_model:

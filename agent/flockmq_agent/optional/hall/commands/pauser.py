@@ -22,7 +22,7 @@ from flockmq_broker.api.node import with_expiry
 from flockmq_broker.api.runtime import StoredValue
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from pathlib import Path
 
     from flockmq_agent.core.optional_names.commands import ModelCommandConfig
@@ -64,6 +64,8 @@ class Pauser:
             "resume": command.pause.off,
             "request": state.request if state else "",
         }
+        self.on_report: Callable[[], None] = lambda: None
+        """Called when the machine reports another state."""
         self._state_error = self._send_error = ""
         self._is_running = False
         self.will_payload = self._filled(command.pause.on)
@@ -134,8 +136,11 @@ class Pauser:
                 is_paused = None
             if isinstance(is_paused, bool):
                 self._state_error = ""
+                is_news = is_paused != self.latch.reported
                 self.latch.on_state(is_paused=is_paused)
                 self._send()
+                if is_news:
+                    self.on_report()
             else:
                 self.latch.on_unreadable_state()
                 field = state.field or "the payload"

@@ -157,7 +157,7 @@ class CommandProblems:
 
     def _fallback(self, now_ns: int) -> ProblemFinding | None:
         command, config, status = self._command, self._command.config, self._command.status
-        if not status.why or command.held_by:  # the status names an operator's stop already
+        if not status.why or command.held_by:  # the status names that reason already
             return None
         do = "see the model's state in `flockmq status`, and check `output` and `age_max_ms` in [[command]]"
         if config.curve:

@@ -9,6 +9,7 @@ from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.parts.events import StopEvent
 from flockmq_agent.device import Device
 from flockmq_agent.fleet.stop_signal.permit import STOPPED
+from tests.agent.fleet.stop_signal.robots import order
 
 
 @pytest.mark.virtual_time
@@ -24,7 +25,9 @@ async def test_robot_may_drive_only_when_each_cause_has_ended(tmp_path):
             return json.loads(device.node.retained_entry(STOP_TOPIC).payload)
 
         assert await signal_after() == {}
-        both = {"model": "it is dark", "operator": STOPPED}
-        assert await signal_after(*both.items()) == both
+        assert await signal_after(("model", "it is dark")) == {"model": "it is dark"}
+        await order(device, "true")
+        assert await signal_after() == {"model": "it is dark", "operator": STOPPED}
         assert await signal_after(("model", "")) == {"operator": STOPPED}
-        assert await signal_after(("operator", "")) == {}
+        await order(device, "null")
+        assert await signal_after() == {}

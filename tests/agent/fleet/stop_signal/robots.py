@@ -1,0 +1,19 @@
+"""Gives orders at a device, and reads its stop signal."""
+
+import json
+
+from flockmq_agent.fleet.settings.part import SettingsPart
+from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
+from flockmq_agent.inference.models.publishing.node_access import NodeAccess
+
+STOP, GO = "true", "null"
+
+
+async def order(at, value, identity=None, device=""):
+    """Publish what `swarm stop` or `swarm go` publishes."""
+    access = NodeAccess(at.node, identity, at._parts.require(SettingsPart).current)
+    await publish_setting(access, SettingChange("flockmq-stop", value, device=device))
+
+
+def causes(device):
+    return set(json.loads(device.node.retained_entry("local/flockmq/stop").payload))
