@@ -361,7 +361,7 @@ def _warn_of_replaced_topology(name: str) -> None:
     )
     try:
         warnings.warn(text, RuntimeWarning, stacklevel=3)
-    except RuntimeWarning:  # a test that turns warnings into errors passed with earlier releases
+    except RuntimeWarning:  # the test turns warnings into errors
         logger.warning(text)
 
 

@@ -59,7 +59,7 @@ OPERATION_BYTES_MAX: Final = 4_096
 RECORD_TTL_S_MAX: Final = 365 * 86_400
 """Maximum lifetime of a record, so that a timestamp sent by mistake is refused."""
 ELEMENT_CHARACTERS_MAX: Final = 64
-"""Maximum length of an element of a set. Earlier releases refuse longer ones."""
+"""Maximum length of an element of a set. All devices must agree on it."""
 AMOUNT_MAX: Final = 1_000_000_000
 """Maximum amount of one addition to a counter, so that a timestamp sent by mistake is refused."""
 COUNTERS_WRITTEN_MAX: Final = 200

@@ -2,7 +2,7 @@
 
 An operation is a message on `local/flockmq/{kind}/{name}/{verb}`. Only an ambiguous one is refused, with a sentence
 that shows the right form. A payload may have keys of the agent's own, unless they look like a misspelling of one that
-has a meaning. What earlier releases have accepted keeps its effect, and gets a warning if it is probably a mistake.
+has a meaning. What is accepted gets a warning if it is probably a mistake.
 This module does no I/O.
 """
 

@@ -35,7 +35,7 @@ class PictureRequest(msgspec.Struct, frozen=True):
     size: tuple[_Side, _Side] | None = None
     """Width and height of the pictures while no version takes any. A version that does gets its own size."""
     jpeg: bool = False
-    """Whether to publish on JPEG_TOPIC instead of PICTURE_TOPIC. Release 0.14.0 ignores this."""
+    """Whether to publish on JPEG_TOPIC instead of PICTURE_TOPIC."""
 
 
 class CameraState(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -1,7 +1,7 @@
 """Converts between a reading under a name such as `Temp_1`, and its copy under the derived id.
 
 The topic with the name is outside the contract, so a message on it travels as plain MQTT, and its subscribers get it as
-ever. The copy is a reading like any other, also for earlier releases. It has the name in one further field. This module
+ever. The copy is a reading like any other. It has the name in one further field. This module
 does no I/O.
 """
 

@@ -1,6 +1,6 @@
 """The part that warns of messages which are accepted, but probably do not do what their sender means.
 
-Earlier releases have accepted them too, and a program may rely on their effect, so they are not refused. The parsers in
+A program may rely on their effect, so they are not refused. The parsers in
 `world/kinds/` judge payloads. This part judges the rest of a message: its topic, its retain flag and its expiry.
 """
 

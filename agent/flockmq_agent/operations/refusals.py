@@ -28,7 +28,7 @@ REFUSALS_MAX: Final = 8
 
 
 class HarmlessRefusal(OperationRefused):
-    """A refusal that Python's methods report without raising, since programs of 0.9.0 expect no exception there."""
+    """A refusal that Python's methods report without raising."""
 
 
 class _Refusal(msgspec.Struct):

@@ -10,7 +10,7 @@ neighbours get the effect. Otherwise a power cut could make the device repeat th
 
 Until then, new MQTT subscribers are not sent the values of its name, so a client still reads its own writes.
 
-A device that is stopped first applies all operations, since earlier releases do not read these queues.
+A device that is stopped first applies all operations.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class _StoredOperation(msgspec.Struct, array_like=True):
     payload: bytes
     by: str
     accepted_s: float
-    """The time of the wall clock. Release 0.11.0 neither writes nor reads the fields after this one."""
+    """The time of the wall clock. What release 0.11.0 has stored lacks the fields after this one."""
     clocks: ClockReading | None = None
     seen: SeenWrites = SeenWrites()
 

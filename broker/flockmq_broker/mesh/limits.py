@@ -10,7 +10,7 @@ MS: Final = 1_000_000
 
 # Messages, bundles and frames
 MESSAGE_BYTES_MAX: Final = 256 * 1024
-"""Maximum payload of one message in a bundle. Releases 0.1.0 and 0.2.0 accept no more."""
+"""Maximum payload of one message in a bundle. It is part of the protocol."""
 LARGE_MESSAGE_BYTES_MAX: Final = 1024 * 1024
 """Maximum payload of a large message, which is sent in pieces: zigbee2mqtt's list of 200 devices, or an image."""
 PIECE_BYTES: Final = 60 * 1024
@@ -119,7 +119,7 @@ OBSOLETE_BYTES_MAX: Final = LOG_BYTES_MAX // 8
 """Bytes on disk of the expired and superseded bundles that the log holds before it replaces them by skip records."""
 STORED_BYTES_MAX: Final = 3 * LOG_BYTES_MAX
 """The limit on bytes on disk, which applies separately to own and to relayed bundles. It allows for a full log, the
-obsolete bundles that it keeps for earlier releases, and those not yet deleted."""
+obsolete bundles that it keeps, and those not yet deleted."""
 STORED_BUNDLES_MAX: Final = 3 * LOG_BUNDLES_MAX
 """The most bundles on disk. The limit applies separately to own and to relayed bundles."""
 OWN_STORED_BYTES: Final = 1024 * 1024
@@ -210,8 +210,8 @@ RETAINED_MERGED_BYTES_MAX: Final = (
 )
 """The most bytes in the retained map after two partitions have merged. Beyond this, entries are evicted."""
 RETAINED_ENTRIES_MAX: Final = 40_000
-"""The most values and tombstones in the retained map. Beyond this the oldest tombstone is dropped. Earlier releases use
-the same number, and maps must agree."""
+"""The most values and tombstones in the retained map. Beyond this the oldest tombstone is dropped. All devices must use
+the same number, so that maps agree."""
 TOMBSTONES_MIN: Final = 10_000
 """Tombstones that are kept regardless of the number of values: a thousand a day."""
 PROOFS_BYTES_MAX: Final = (
@@ -474,7 +474,7 @@ RECONCILE_WORK_MS: Final = 10_000
 WORK_MS: Final = 10_000
 """The time window in which the requests of one neighbour may cause WORK_MAX steps of work."""
 VALUE_ANSWER_MS: Final = 2_000
-"""Time-out for a device to start sending a requested large value. Devices of earlier releases never answer. An
+"""Time-out for a device to start sending a requested large value. An
 estimate, not measured."""
 VALUE_PIECE_MS: Final = 10_000
 """Time-out between two pieces of a requested value, which may wait behind other traffic on a slow link. An estimate,
@@ -529,7 +529,7 @@ SEARCH_PAUSE_MS: Final = 2_000
 SEARCH_PAUSE_MAX_MS: Final = 30_000
 """Longest pause between two searches for missing bundles. A distant device that returns is found within this time."""
 TOTALS_PAUSE_MAX_MS: Final = 600_000
-"""Longest pause between two requests for the message counts of streams, which neighbours of release 0.4.0 never answer.
+"""Longest pause between two requests for the message counts of streams.
 An estimate, not measured."""
 SEARCH_MS: Final = 10_000
 """How long a forwarded search waits for an answer, and is not forwarded again. Equals WORK_MS, so that forwarding never

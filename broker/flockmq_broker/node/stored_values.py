@@ -1,6 +1,6 @@
 """Small values that the built-in agent stores on this device alone, atomically with the turn's publishes.
 
-They are metadata of the delivery log, which earlier releases keep and ignore.
+They are metadata of the delivery log.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Tells a device's records on `commands/{device}` and `wanted/{device}` from other messages on these topics.
 
-Earlier releases left these topics to programs, which may still use them. A payload is a record if it is a JSON object
+Programs may use these topics too. A payload is a record if it is a JSON object
 with one of the record's keys. Only records follow the topic contract, and only their device may publish them.
 """
 

@@ -79,7 +79,7 @@ def shortened(text: str, characters_max: int) -> str:
 def shortened_distinct(names: Collection[str], characters_max: int) -> dict[str, str]:
     """Map each name to a distinct name of at most `characters_max` characters.
 
-    A long name is simply truncated, as in release 0.3.0, unless that would make it equal to another.
+    A long name is simply truncated, unless that would make it equal to another.
     """
     starts = Counter(name[:characters_max] for name in set(names))
     return {

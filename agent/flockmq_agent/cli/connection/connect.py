@@ -51,11 +51,11 @@ NO_DELAY: Final = (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 LOGIN_TIMEOUT_S: Final = 30.0
 """Connection timeout with a password, which is slow to verify (the broker's limit `authentication_s`)."""
 _VERSION_TOPIC: Final = "$SYS/broker/version"
-"""The topic on which flockmq (since 0.2.0), Mosquitto and other brokers identify themselves immediately."""
+"""The topic on which flockmq, Mosquitto and other brokers identify themselves immediately."""
 WAIT_S: Final = 10.0
 """Timeout for a device's answer. Unless very busy, it answers immediately and publishes its report every second."""
 UNIDENTIFIED_WAIT_S: Final = 3.0
-"""Timeout for the report if the broker has not identified itself. Release 0.1.0 sends its report immediately."""
+"""Timeout for the report if the broker has not identified itself."""
 LIMITED_HINT: Final = "; if an ACL or a plugin hides the device's topics, connect as an operator"
 """Advice for a broker that sends nothing, since a client cannot tell an idle broker from missing rights."""
 _DEFAULT_PORT: Final = 1883
@@ -195,7 +195,7 @@ async def listen(
 
     Args:
         target: The device.
-        mqtt5: Use MQTT 5 if the device supports it. Devices of release 0.1.0 do not.
+        mqtt5: Use MQTT 5 if the device supports it.
         mqtt5_for: As in `connect`.
         session: The client's session on the device.
         quiet: Do not show a progress indicator while connecting.

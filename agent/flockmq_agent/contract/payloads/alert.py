@@ -52,7 +52,7 @@ class Alert(Payload, frozen=True, omit_defaults=True):
     earlier: Annotated[tuple[PendingWebhookCall, ...], Meta(max_length=CALLS_MAX)] = ()
     """Earlier alerts about the same value whose webhook is still waiting."""
     field: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""
-    """The field of the reading; empty for a count, as in alerts of earlier releases."""
+    """The field of the reading; empty for a count."""
     limit: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""
     """The rule's limit in words, such as `above 40`."""
     done: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""

@@ -16,7 +16,7 @@ NonNegativeInt: TypeAlias = Annotated[int, Meta(ge=0, le=COUNT_MAX)]
 Version: TypeAlias = Annotated[str, Meta(min_length=1, max_length=32)]
 Sha256: TypeAlias = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
 DURATION_MS_MAX: Final = 3_600_000
-"""The longest delay or age in a payload: an hour. Earlier releases refuse a payload with a longer one."""
+"""The longest delay or age in a payload: an hour."""
 DurationMs: TypeAlias = Annotated[float, Meta(ge=0, le=DURATION_MS_MAX)]
 SensorSecond: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
 Megabytes: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]

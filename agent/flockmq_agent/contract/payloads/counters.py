@@ -23,7 +23,7 @@ class CountReset(Struct, frozen=True, omit_defaults=True):
     """What the reset replaces, in about two entries for each contribution. An entry has the device, a first and a last
     start, and their two sums."""
     below_zero: NonNegativeInt = 0
-    """Is subtracted from `total`, since release 0.10.0 refuses a contribution whose `total` is negative."""
+    """Is subtracted from `total`, which is never negative in stored contributions."""
 
 
 class Count(Payload, frozen=True, omit_defaults=True):

@@ -9,7 +9,7 @@ LISTED_OBJECTS_MAX: Final = 32
 
 
 class ReleaseAnswer(msgspec.Struct, frozen=True):
-    """The robot's reply, and the payload of `local/flockmq/released`. In 0.7.0, `kept` is always empty."""
+    """The robot's reply, and the payload of `local/flockmq/released`."""
 
     device: str = ""
     problem: str = ""

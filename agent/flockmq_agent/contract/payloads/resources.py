@@ -77,7 +77,7 @@ class Offer(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     jpeg: bool = False
     """Whether the device takes the model's picture as JPEG, and scales it itself."""
     machine: Annotated[str, Meta(max_length=32)] = ""
-    """The architecture of the device's CPU, such as `aarch64`; empty up to release 0.13.0."""
+    """The architecture of the device's CPU, such as `aarch64`."""
 
 
 class Resources(Payload, frozen=True, omit_defaults=True):
@@ -121,7 +121,7 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     problems: Annotated[tuple[Problem, ...], Meta(max_length=PROBLEMS_SENT_MAX)] = ()
     """The device's problems, the worst first."""
     digest: Annotated[str, Meta(max_length=32)] = ""
-    """A digest that is equal wherever worlds agree (`world/summaries/agreement.py`); empty up to release 0.4.0."""
+    """A digest that is equal wherever worlds agree (`world/summaries/agreement.py`)."""
     commands: Annotated[tuple[CommandStatus, ...], Meta(max_length=COMMANDS_MAX)] = ()
     """The device's commands. It publishes this message whenever one switches to or from its fallback."""
     cameras: Annotated[tuple[Id, ...], Meta(max_length=SENSORS_MAX)] = ()

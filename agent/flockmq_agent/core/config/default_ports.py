@@ -1,7 +1,7 @@
 """The tables with the two ports that `flockmq fleet init` and `enroll` write into a new device.toml.
 
-Setup scripts append to that file. Those for release 0.8.0 expect neither table in it, and those for 0.9.0 only
-`[amqtt]`. TOML forbids a table twice, so one that is added replaces the generated one before the file is parsed.
+Setup scripts may append either table to that file. TOML forbids a table twice, so one that is added replaces the
+generated one before the file is parsed.
 """
 
 from __future__ import annotations

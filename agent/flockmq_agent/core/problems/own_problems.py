@@ -1,7 +1,7 @@
 """Finds a device's own problems in its report, to which each part adds its state.
 
 This module defines what is a problem, and the advice for each. It is stateless, so `flockmq status` can also apply it
-to the report of an earlier release, or of a broker without an agent.
+to the report of a broker without an agent.
 """
 
 from __future__ import annotations

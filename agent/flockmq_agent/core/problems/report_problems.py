@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def report_problems(report: DeviceReport) -> tuple[Problem, ...]:
-    """Return all problems, worst first. Brokers without an agent and releases up to 0.3.0 send no list."""
+    """Return all problems, worst first. Brokers without an agent send no list."""
     if report.problems is not None:
         return report.problems
     states = {name: "up" if is_up else "lost" for name, is_up in report.peers.items()}

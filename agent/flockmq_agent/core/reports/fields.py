@@ -1,7 +1,7 @@
 """Schema of a device's report, shared by the parts that write it and the commands that show it.
 
-Missing fields default to empty, because earlier releases have fewer fields. Annotations are not postponed, because
-msgspec would evaluate them at each start, which takes 3 ms (measured).
+Missing fields default to empty, because plain brokers and the last release have fewer fields. Annotations are not
+postponed, because msgspec would evaluate them at each start, which takes 3 ms (measured).
 """
 
 import msgspec
@@ -327,7 +327,7 @@ class RuleStatus(msgspec.Struct, frozen=True):
     """A rule of a device."""
 
     when: str = ""
-    """The rule's condition in words; empty from devices of earlier releases."""
+    """The rule's condition in words."""
     acts: bool = False
     """Whether this device is active for the rule; false if it stands by or has just started."""
     values: int = 0
@@ -371,14 +371,14 @@ class NodeReport(msgspec.Struct, frozen=True):
     last_problem: str = ""
     last_problem_ago_s: float | None = None
     time_in_use: TimeInUse | None = None
-    """None if the device uses its system's clock, and for releases up to 0.11.0."""
+    """None if the device uses its system's clock."""
     defects: dict[str, str] = {}
     """The exception of each task that has failed because of a bug, by task name."""
     name_problem: str = ""
     missing: dict[str, MissedMessages] = {}
     """The missing messages, by origin. They are still delivered if they turn up."""
     lost: MissedMessages | None = None
-    """The missing messages that were given up. Releases up to 0.4.0 report only the counter `lost_for_good`."""
+    """The missing messages that were given up."""
     last_loss: str = ""
     retained: RetainedUse = RetainedUse()
     dial_failures: dict[str, str] = {}
@@ -426,7 +426,7 @@ class DeviceReport(NodeReport, frozen=True):
     sampled_topics: int = 0
     """The topics of distant devices of which only samples arrive."""
     catch_up: str = ""
-    """One of `CATCH_UP_STATES`; empty for a broker without an agent, and for releases up to 0.10.0."""
+    """One of `CATCH_UP_STATES`; empty for a broker without an agent."""
     peers: dict[str, bool] = {}
     obstacles: int = 0
     sensor: SensorState | None = None

@@ -109,7 +109,7 @@ def _genuine(
         own = last_published(identity, topic)
         is_own = own is not None and own.version.sha256 == document.version.sha256
         is_valid_at_device = device_key is not None and not is_superseded(chain, *device_key)
-        # The device has seen the new key if a version was uploaded, and releases up to 0.14.0 report no key.
+        # The device has seen the new key if a version was uploaded.
         was_valid = not any(is_superseded(chain, *used) for used in used_keys)
         if is_own or is_valid_at_device or (was_valid and signer.is_accepted(topic, document)):
             yield topic, document

@@ -124,7 +124,7 @@ class AgreementPart(Part):
                 }
 
     async def _differing(self, device: str) -> set[str] | None:
-        """Return topics on which a device differs; None if it does not answer, as releases up to 0.7.0."""
+        """Return topics on which a device differs; None if it does not answer."""
         buckets = self._buckets()
         query = msgspec.msgpack.encode([sum(bucket.values()) for bucket in buckets])
         try:

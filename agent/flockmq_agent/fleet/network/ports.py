@@ -2,7 +2,7 @@
 
 Decides: a device with the tables of a new one (`core/config/default_ports.py`) needs only the port that its user
 expects, which is the one that they have written in `[broker]`, or else 1883. If the second port is not free, it runs
-without amqtt, as in release 0.8.0, and says so. That `[amqtt]` has no plugins and the guards of flockmq's own port, so
+without amqtt, and says so. That `[amqtt]` has no plugins and the guards of flockmq's own port, so
 no check is lost. Any other port that is not free ends the start, with a message that names its key.
 """
 

@@ -80,7 +80,7 @@ class RetiredDevices:
     def _republish_statuses(self) -> None:
         """Replace each `down` or `lost` that a revoked device has signed with this device's own report.
 
-        Hubs and earlier releases refuse such a signature, and a `down` could hide that a successor is lost. An `up` is
+        Hubs refuse such a signature, and a `down` could hide that a successor is lost. An `up` is
         left to `Presence`, since the device may still run.
         """
         local_device, node = self._local_device, self._local_device.node

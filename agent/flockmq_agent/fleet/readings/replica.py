@@ -68,7 +68,7 @@ class ReadingsReplica:
         self._world = world
         self._started_ns = started_ns
         self._copied: Versions = {}
-        """The versions of this device's readings that came as copies. Release 0.8.0 gives a deletion no true age."""
+        """The versions of this device's readings that came as copies."""
 
     def topic(self, device: str, name: str) -> str:
         """Return the topic of a reading."""

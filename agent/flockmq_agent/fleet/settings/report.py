@@ -14,7 +14,7 @@ class KnownSetting(msgspec.Struct, frozen=True):
     history: list[PastVersion]
     """The setting's past versions, newest last."""
     counter: int = 0
-    """The counter of the current value; 0 if there is no value, or the device runs release 0.3.0."""
+    """The counter of the current value; 0 if there is no value."""
     values: dict[str, msgspec.Raw] = {}
     """By digest: the whole values of the versions that `history` shortens, as far as the device still has them."""
     unconfirmed: PastVersion | None = None

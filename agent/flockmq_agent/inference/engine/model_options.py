@@ -76,14 +76,11 @@ class ModelOptions(
     softmax: Annotated[int, Meta(ge=0, lt=TENSORS_MAX)] | None = None
     """The position of the output whose logits become probabilities."""
     has_wide_integers: bool = False
-    """Whether a tensor is quantised with more than 8 bits. This keeps out release 0.8.0, which ignores such scales."""
+    """Whether a tensor is quantised with more than 8 bits. Older packages lack it, and run on the integers."""
     integers: tuple[str, ...] = ()
     """The tensors that the manifest declares as integers of more than 8 bits. `Draft.options` derives this."""
     channels: ChannelOrder | None = None
-    """The order of an image's colours; None means RGB, or the order of a detector's format.
-
-    Releases up to 0.14.0 do not know this field, so they refuse a version that has it.
-    """
+    """The order of an image's colours; None means RGB, or the order of a detector's format."""
 
     @property
     def bindings(self) -> tuple[dict[str, str], dict[str, float], dict[str, tuple[int, ...]]]:

@@ -1,22 +1,17 @@
 """The manifest: an operator's description of one model version. It is signed and retained on `model/{name}`.
 
 A version may also list its **stages**: the same model cut into a pipeline of files, which can run on different devices.
-Devices of release 0.1.0 ignore the stages and run the whole model.
 
-A model whose outputs are features may have a file of **labels**, by which devices recognise what the features show.
-Releases 0.1.0 and 0.2.0 ignore this file. The field is omitted if there is none, so the encoding of other manifests
-does not change.
+A model whose outputs are features may have a file of **labels**, by which devices recognise what the features show. The
+field is omitted if there is none, so the encoding of other manifests does not change.
 
-A version may have **cases** (`cases.py`), which devices run in their trial. Releases up to 0.4.0 ignore them.
+A version may have **cases** (`cases.py`), which devices run in their trial.
 
 A **single-tensor** model has one input and one output, of float32 or 8-bit values. For other models (several inputs or
-outputs, other number types, or text), `inputs` and `outputs` are empty, and `tensors` describes them. So releases 0.1.0
-and 0.2.0, which cannot run such a model, refuse the manifest as unreadable and keep their current version. If they
-failed to load the model instead, they would stop the rollout.
+outputs, other number types, or text), `inputs` and `outputs` are empty, and `tensors` describes them.
 
-A version may declare its **options** (`engine/model_options.py`). Releases up to 0.7.0 would ignore them and run the
-model wrongly, so the encoding of such a version begins its variants with `RELEASE_MARKER`. They refuse it as
-unreadable, and quote it.
+A version may declare its **options** (`engine/model_options.py`). The encoding of such a version begins its variants
+with `RELEASE_MARKER`, as in stored packages and signed manifests.
 
 Contradictions are refused: two variants of a kind, a sample whose input does not fit the model, a delta for a file that
 no variant has, or a stage whose input differs from the preceding stage's output. Every field has a limit, so a reader
@@ -184,7 +179,7 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
         Annotated[tuple[tuple[int, int], ...], Meta(max_length=TENSORS_MAX)] | msgspec.UnsetType
     ) = msgspec.UNSET
     """The start and end of each output that the model draws at random, within all concatenated outputs. These values
-    are not compared. Releases up to 0.11.0 ignore this field, and compare them."""
+    are not compared."""
 
     def levels(self, values: int) -> bytes:
         """Return the input's bytes, one for each value."""
@@ -327,7 +322,7 @@ class EarlierConsent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     keeps_outputs: bool = False
     """Whether the manifest's own version has all of those."""
     is_repeated: bool = False
-    """Whether the manifest has `ignores_readers` only to repeat this consent for devices of release 0.13.0."""
+    """Whether the manifest has `ignores_readers` only to repeat this consent, as in stored manifests."""
 
 
 class Draft(msgspec.Struct, frozen=True, kw_only=True):
@@ -483,7 +478,7 @@ class Manifest(Draft, frozen=True, kw_only=True):
     earlier: (
         Annotated[tuple[VersionRecord, ...], Meta(max_length=EARLIER_MAX)] | msgspec.UnsetType
     ) = msgspec.UNSET
-    """The versions that the fleet has run, the latest last. Releases up to 0.13.0 ignore this field, and omit it."""
+    """The versions that the fleet has run, the latest last. Manifests up to release 0.13.0 omit it."""
     earlier_consent: EarlierConsent | msgspec.UnsetType = msgspec.UNSET
     """Unset if no earlier publication had consent, or if a release up to 0.13.0 has signed this manifest."""
 
@@ -638,7 +633,7 @@ _read: Final = msgspec.json.Decoder(Manifest).decode
 
 
 def with_release_marker(draft: Draft) -> Any:
-    """Return a version for encoding, in a form that earlier releases refuse if they would run it wrongly."""
+    """Return a version for encoding, with `RELEASE_MARKER` if it declares options."""
     if not draft.declared:
         return draft
     fields = msgspec.to_builtins(draft)

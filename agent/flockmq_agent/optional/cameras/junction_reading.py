@@ -1,6 +1,6 @@
-"""Compatibility: a camera's second reading, which counts per approach in the format of a road junction.
+"""A camera's second reading, which counts per approach in the format of a road junction.
 
-Cameras of releases up to 0.4.0 publish this reading, and the shipped forecaster (`optional/junctions`) takes it as
+The shipped forecaster (`optional/junctions`) takes it as
 input. A camera publishes it if it has no name, or if it has exactly the four approaches of a junction.
 
 Direction and distance from the camera give a position in metres (`tracking/lens.py`). The distance follows from the

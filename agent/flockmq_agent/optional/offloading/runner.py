@@ -262,7 +262,7 @@ class JobRunner:
     async def _run_here(
         self, served: ServedModel, job: InferenceJob
     ) -> tuple[PackedTensor, StageReport, bool]:
-        """Run one stage on this device. Number a stream's request if its sender, of a release up to 0.7.0, has not."""
+        """Run one stage on this device. Number a stream's request if it has no number yet."""
         if job.adapter is not None and (manifest := served.manifest) is not None:
             try:
                 job = await job.adapter.for_this_device(job, served.interface)

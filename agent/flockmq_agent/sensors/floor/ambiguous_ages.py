@@ -98,7 +98,7 @@ def _position(sighting: Sighting) -> Point:
 def common_coverage(first: Coverage, second: Coverage) -> Coverage | None:
     """Return the intersection of two coverages; None if it has more points than a report holds.
 
-    The ground outside of the second outline becomes a blind spot, which earlier releases understand too.
+    The ground outside of the second outline becomes a blind spot.
     """
     blind = tuple(dict.fromkeys(first.blind + second.blind))
     if second.outline != first.outline:

@@ -159,7 +159,7 @@ def report_payload(
 ) -> dict[str, Any]:
     """Return the payload of an obstacle's report. Without x and y, `fields` must have its latitude and longitude.
 
-    Defaults are left out. They would hide a misspelt key in `fields`, and release 0.9.0 refuses the key `shared`.
+    Defaults are left out. They would hide a misspelt key in `fields`.
     """
     report = {**fields, "kind": kind, "x_m": x_m, "y_m": y_m, "frame": frame}
     if ttl_s != OBSTACLE_TTL_S:

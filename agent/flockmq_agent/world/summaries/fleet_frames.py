@@ -1,7 +1,7 @@
 """Finds the coordinate frames that the fleet has configured, and those in which an agent could report obstacles.
 
-A device names its frame in its resources message. Releases up to 0.9.0 do not, so theirs is known only from the zones
-and the pose that they publish. This module does no I/O and reads no clock.
+A device names its frame in its resources message. Until that arrives, the frame is known from the zones and the pose
+that it publishes. This module does no I/O and reads no clock.
 """
 
 from __future__ import annotations

@@ -99,9 +99,7 @@ class Journal:
         Raises:
             OSError: The header cannot be written.
         """
-        checksum = (
-            checksum or 1
-        )  # with 0, release 0.1.0 would mistake the preallocated zeros for records
+        checksum = checksum or 1  # with 0, the preallocated zeros would look like records
         self._append(_HEAD.pack(MAGIC, checksum))
         self.checksum = checksum
 

@@ -31,6 +31,6 @@ class Startable(ABC):
 
 
 def warn_not_started(name: str, what: str) -> None:
-    """Warn that an operation is waiting for `start`. This is not an error, since earlier releases allowed it."""
+    """Warn that an operation is waiting for `start`."""
     text = f"{name} has not started, so {what} waits; call `start`, or use `async with`"
     warnings.warn(text, RuntimeWarning, stacklevel=3)

@@ -164,7 +164,7 @@ class BundleValidator:
         )
 
     def has_revoked_proof(self, topic: str) -> bool:
-        """Return whether a topic's retained value was signed by a revoked device. Earlier releases refuse it then."""
+        """Return whether a topic's retained value was signed by a revoked device."""
         return self._is_revoked(self._state.retained.proof(topic))
 
     def is_void(self, topic: str, entry: RetainedEntry, proof: Proof | None) -> bool:

@@ -8,7 +8,7 @@ devices publish a will with the same number, which the client's device has assig
   replaces the will.
 - The `rank` of any other will is its number. Devices remember the numbers of the wills that they have delivered.
 
-A will is alone in its bundle, whose clock shows when the will was published. Earlier releases deliver each copy.
+A will is alone in its bundle, whose clock shows when the will was published.
 """
 
 from __future__ import annotations

@@ -52,8 +52,8 @@ WILL_MARK: Final = 1 << (LOGICAL_BITS - 1)
 TRANSIENT_MARK: Final = 1 << (LOGICAL_BITS - 2) | 1
 """The two bits that mark the stamp of a transient value: a retained value that expires, and replaces nothing
 longer-lived. The high one stays set for the rest of the millisecond, so the low one tells transient values from others.
-Earlier releases set both by chance only while their clock is behind their last stamp: after 16,384 more stamps, or if
-that stamp was marked. A deletion with such a stamp counts as an expiry."""
+Stored stamps of old releases have both by chance, if the clock was behind the last stamp: after 16,384 more stamps, or
+if that stamp was marked. A deletion with such a stamp counts as an expiry."""
 
 
 def wall_ms_of(clock: int) -> int:

@@ -5,7 +5,7 @@ that was killed would be the only one not to know of its last obstacles. After a
 of its changes to a set (`retained_map/read_back.py`). They are delivered as history, since programs have had them.
 
 While a device fetches history after its start, it asks each neighbour for whatever lies between its incarnations. That
-needs no announcement, which releases before 0.8.0 do not send. An announced branch is searched for in the whole mesh,
+needs no announcement. An announced branch is searched for in the whole mesh,
 at any time. The progress is stored with the forks, so that a later start does not merge the same values again.
 """
 

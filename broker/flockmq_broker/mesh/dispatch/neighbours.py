@@ -56,7 +56,7 @@ class Neighbours:
         return any(now_ns < peer.exchange.read_back_wait.until_ns for peer in peers)
 
     def accepts_direct(self, name: str) -> bool:
-        """Return whether a neighbour accepts direct messages: it has answered a ping, and is newer than 0.1.0."""
+        """Return whether a neighbour accepts direct messages: it has answered a ping, and has a boot number."""
         peer = self._state.peers.get(name)
         return peer is not None and peer.rtt_ns is not None and self.boot_of(name) != 0
 

@@ -23,8 +23,7 @@ OVERHEAD_BYTES: Final = 28
 _NONCE: Final = struct.Struct(">IQ")
 _INTEREST: Final = struct.Struct(">Q?")
 _TAKES_FRAGMENTS: Final = 0
-"""A reserved topic hash that encodes the flag `Interest.takes_fragments`, since release 0.6.0 accepts no additional
-field."""
+"""A reserved topic hash for `Interest.takes_fragments`. Only for 0.15.0: it sends no fragments without it."""
 
 Address: TypeAlias = Any
 """A datagram's destination address, in whatever form the socket layer uses."""

@@ -8,7 +8,7 @@ from flockmq_broker.mesh.tables.recent_bundles import RecentBundles
 from flockmq_broker.mesh.wire.control import Attachment
 
 UNKNOWN: Final = 0
-"""The medium of a node that does not say how it is connected: one without an agent, or of a release up to 0.6.0. It has
+"""The medium of a node that does not say how it is connected, since it has no agent. It has
 no uplinks or spares."""
 WIRED: Final = 1
 WIRELESS: Final = 2

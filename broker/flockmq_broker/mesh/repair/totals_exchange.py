@@ -1,7 +1,7 @@
 """Asks neighbours for the message counts of streams that this device cannot count (`loss_counts.py`), and answers them.
 
 Nothing is sent while all running totals are complete. A device asks after a gap and when a link comes up, and then with
-pauses that double up to TOTALS_PAUSE_MAX_MS. Releases up to 0.4.0 ignore the request.
+pauses that double up to TOTALS_PAUSE_MAX_MS.
 
 A total is as untrusted as a digest. A false one changes only the number in a report.
 """

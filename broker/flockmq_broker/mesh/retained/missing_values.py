@@ -1,8 +1,7 @@
 """Requests the large retained values that this device lacks, and answers such requests.
 
 In reconciliation, a large value is represented by a placeholder (`retained_map.py`). A device that has a placeholder
-asks other devices for the value, one at a time: its neighbours, then the value's origin, then any device. Requests and
-answers can be relayed by devices of earlier releases, which may be the device's only neighbours.
+asks other devices for the value, one at a time: its neighbours, then the value's origin, then any device.
 
 Only the device that was asked last may answer. A value is accepted only if it has the placeholder's version and, where
 values need proofs, the placeholder's digest.

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 def has_true_dates(restored: RestoredState) -> bool:
     """Return whether the machine has rebooted, and its clock was synchronised before that."""
-    run = restored.clock_run  # each step and each boot changes its offset, in earlier releases too
+    run = restored.clock_run  # each step and each boot changes its offset
     return (
         restored.restart.rebooted
         and run is not None

@@ -12,7 +12,7 @@ byte strings, and changes them with the same function.
 A value that expires leaves a tombstone too, and short-lived keys can leave a million a day. So a writer marks a value's
 stamp as *transient* if the value expires and, as far as the writer knows, replaces nothing that would have lasted
 longer. Its tombstone still covers older values, but a full bucket evicts it before those of real deletions. The mark is
-in the stamp so that all devices agree on it, and so that earlier releases store and relay it.
+in the stamp so that all devices agree on it.
 
 Two tombstones of a topic merge into the greater stamp and the greater rank, so devices that exchange them converge
 (`tombstone_exchange.py`). Devices compare one checksum for each day, because an absent device misses whole days.

@@ -31,7 +31,7 @@ OWN: Final = 1
 CONTROL: Final = 2
 """The quota groups of the retained map, in the order of eviction: programs, flockmq's own topics, control."""
 TABLES: Final = 3
-"""The quota group of the records on `table/{name}/{key}`. Releases up to 0.9.0 count them as values of programs."""
+"""The quota group of the records on `table/{name}/{key}`."""
 _GROUPS_BY_CLASS: Final = {
     "status": (CONTROL, 5),
     "model": (CONTROL, 5),

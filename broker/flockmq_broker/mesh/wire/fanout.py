@@ -2,11 +2,10 @@
 
 On an urgent lane, such a bundle follows its origin's tree instead of being flooded. On a best-effort lane, it is
 withheld from the neighbours that have muted its topics (`muting.py`). The header has no spare field, so its stamp
-carries the mark. The integrity tag thus covers the mark, and earlier releases pass it on without heeding it.
+carries the mark. The integrity tag thus covers the mark.
 
 An urgent bundle with this mark may also wait for a tick, since a track report has brought its news already. An *update*
-has no such report, so its fan-out is limited, but it never waits. Releases up to 0.9.0 do not know its mark, and flood
-it.
+has no such report, so its fan-out is limited, but it never waits.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ class Message(msgspec.Struct, array_like=True, gc=False, frozen=True):
 
 
 class MessageWithProperties(Message, array_like=True, gc=False, frozen=True):
-    """A message with MQTT 5 properties, in an extra field that devices of release 0.1.0 ignore."""
+    """A message with MQTT 5 properties, in an extra field."""
 
     properties: Annotated[bytes, msgspec.Meta(max_length=PROPERTIES_BYTES_MAX)] = b""
 

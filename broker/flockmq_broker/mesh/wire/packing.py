@@ -5,9 +5,8 @@ each time. LZ4 with a dictionary of their topics and fields halves the body. The
 the same names and stamps, is appended to the dictionary. The digest of the body is left out of the integrity tag, since
 the receiver computes it anyway.
 
-The receiver restores the original bytes, so packing is transparent to relays, logs and tags. A bundle may be packed on
-one link and not on the next, if that link leads to a device of an earlier release. A bundle is packed once for all
-neighbours.
+The receiver restores the original bytes, so packing is transparent to relays, logs and tags. A bundle is packed once
+for all neighbours.
 
 Messages on the topics of user programs are not in the dictionary, so packing them is not worth the time. Longer bodies
 are compressed by their origin (`compression.py`).

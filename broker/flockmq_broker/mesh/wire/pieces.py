@@ -1,7 +1,7 @@
 """Fragmentation of large messages: cuts them into pieces, and joins the pieces again.
 
-A piece is an already expired message in a bundle that has not expired (`tables/origin.py`). So earlier releases forward
-pieces without delivering them. docs/developers/protocol/large-messages.md has the format.
+A piece is an already expired message in a bundle that has not expired (`tables/origin.py`). So a piece is forwarded,
+but never delivered. docs/developers/protocol/large-messages.md has the format.
 """
 
 from __future__ import annotations
@@ -54,14 +54,14 @@ class _Placeholder(MessageWithProperties, array_like=True, gc=False, frozen=True
     """The deletion that stands in for a large retained value on devices that lack the value."""
 
     digest: bytes = b""
-    """The digest of the value, so that the bundle's signature proves the value. Earlier releases ignore this field."""
+    """The digest of the value, so that the bundle's signature proves the value."""
 
 
 class _RequestedValue(MessageWithProperties, array_like=True, gc=False, frozen=True):
     """A large retained value that is sent on request."""
 
     left_ms: int | None = None
-    """Its remaining lifetime; 0 if it has expired or never does. Releases up to 0.10.0 ignore this field."""
+    """Its remaining lifetime; 0 if it has expired or never does."""
 
 
 class _Carrier(msgspec.Struct, array_like=True, gc=False):

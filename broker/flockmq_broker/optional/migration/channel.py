@@ -4,8 +4,7 @@ Requests and responses are unicast on `CLIENTS_TOPIC`, which clients can neither
 (`flockmq_broker/services/rpc/`) are unsuitable: clients may subscribe to them, and programs may answer in their
 device's name.
 
-On failure: a request without a valid and timely response raises `MigrationError`. Devices of earlier releases never
-respond. Malformed messages are ignored.
+On failure: a request without a valid and timely response raises `MigrationError`. Malformed messages are ignored.
 """
 
 from __future__ import annotations

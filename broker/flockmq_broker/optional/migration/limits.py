@@ -28,8 +28,7 @@ backlog. The value is an estimate."""
 CALL_S: Final = 10.0
 """Timeout for one request and its response. A page takes 2 s at 1 Mbit/s."""
 REPEATS_S: Final = 3.0
-"""How long the destination waits for messages that the source has already passed. If the source runs release 0.4.0,
-messages that arrive later are delivered twice. The value is an estimate."""
+"""How long the destination waits for messages that the source has already passed. The value is an estimate."""
 CATCH_UP_S: Final = 20.0
 """How long the source waits for messages that the destination has already passed. The mesh gives up on a gap after 15
 s."""
@@ -73,8 +72,7 @@ value is an estimate."""
 RETRY_S: Final = 1.0
 """Delay before a report, a directory notice or a replica fetch is retried."""
 ASK_AGAIN_S: Final = 60.0
-"""Delay before a neighbour that did not respond is asked again, unless its link is re-established sooner. Such a
-neighbour probably runs an earlier release."""
+"""Delay before a neighbour that did not respond is asked again, unless its link is re-established sooner."""
 EXACT_MESSAGES_MAX: Final = 1_000
 """When a client disconnects, its replica is made exact if at most this many messages wait. They fit on one page."""
 DRAIN_S: Final = 1.0

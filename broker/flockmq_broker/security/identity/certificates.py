@@ -385,7 +385,7 @@ def make_revocation_list(
         .next_update(now + timedelta(days=3_650))
         .add_extension(x509.CRLNumber(number), critical=False)
     )
-    if site:  # earlier releases ignore this extension
+    if site:
         names = x509.IssuerAlternativeName([x509.UniformResourceIdentifier(site)])
         builder = builder.add_extension(names, critical=False)
     for serial, revoked_ms in revoked:

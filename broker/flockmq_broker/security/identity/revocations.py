@@ -2,8 +2,7 @@
 
 A revocation is never undone. So lists are merged, and their order, repetitions and older copies do not matter. The
 newest list usually contains all revocations. It does not if the authority's folder was restored from an older backup,
-and the authority signed two lists that diverge. This device then forwards both lists, the newest first, since devices
-of release 0.3.0 and earlier read only the first.
+and the authority signed two lists that diverge. This device then forwards both lists, the newest first.
 
 Stored lists that cannot be read raise `IdentityUnusable`. An invalid list raises `InvalidCertificateError` and changes
 nothing.

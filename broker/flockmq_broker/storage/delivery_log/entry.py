@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 OVERHEAD_BYTES: Final = 48
 """The size of an encoded entry without topic, payload and properties, for a device name of typical length."""
 _EXPIRED: Final = with_expiry(1)
-"""The properties of a placeholder, by which release 0.4.0 finds that it has expired."""
+"""The properties of a placeholder, which say that it has expired."""
 
 GlobalId = tuple[str, int, int, int, int]
 """Identifies a message on all devices: its origin, its lane, the incarnation and sequence number of its bundle, and its

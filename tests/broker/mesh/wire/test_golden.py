@@ -307,7 +307,7 @@ def test_signatures_match_the_documented_format():
 
 def test_every_field_is_documented():
     pages = [ROOT / "docs/developers/protocol.md", *ROOT.glob("docs/developers/protocol/*.md")]
-    text = "".join(page.read_text() for page in pages if page.name != "earlier-releases.md")
+    text = "".join(page.read_text() for page in pages)
     for fields in FIELDS.values():
         for field in fields:
             assert f"`{field}`" in text

@@ -1,8 +1,7 @@
 """`flockmq messages record`: saves messages with their timing, and says what is missing.
 
 Messages are written as soon as their order is known (`timeline.py`), so a killed program loses about the last second,
-plus the camera's delay. Times follow the recorder's monotonic clock. With a device of release 0.1.0, only values from
-before the recording have the retain flag.
+plus the camera's delay. Times follow the recorder's monotonic clock.
 
 After a broken connection the recorder connects again, and marks the gap. When it is told to stop, it first fetches what
 still waits at the device. A second Ctrl-C ends that.

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 FORMAT: Final = "flockmq recording"
 VERSION: Final = 1
 JPEG_VERSION: Final = 2
-"""The version of a recording with JPEG frames, whose size release 0.14.0 would misread."""
+"""The version of a recording with JPEG frames."""
 LINE_BYTES_MAX: Final = 6 * MESSAGE_BYTES_MAX + 256 * KIB
 """Maximum line length. JSON escapes a control character in six bytes; the rest is for the topic and the properties."""
 BUFFER_BYTES: Final = 1024 * KIB

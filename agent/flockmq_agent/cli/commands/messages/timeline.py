@@ -4,7 +4,7 @@ The device adds its monotonic time to each message, and sends ticks through both
 held until both ticks have passed its time. Times are translated to the recorder's clock, by the quickest delivery that
 was seen. So the device's wall clock does not matter.
 
-Devices up to release 0.14.0 and other brokers send no ticks. Their messages pass at once, with their time of arrival.
+Other brokers send no ticks. Their messages pass at once, with their time of arrival.
 This module does no I/O.
 """
 

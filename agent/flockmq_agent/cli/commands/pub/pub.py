@@ -1,7 +1,6 @@
 """`flockmq pub`: publishes a message, or each line of standard input as a message.
 
-Oversized messages are refused here, before sending: a device would acknowledge and drop them, and release 0.1.0 gives
-no reason.
+Oversized messages are refused here, before sending: a device would acknowledge and drop them.
 """
 
 from __future__ import annotations

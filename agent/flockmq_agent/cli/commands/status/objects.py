@@ -23,7 +23,7 @@ def render_objects(view: WorldView, console: Console) -> None:
     table = Table("object", "seen by", "where", "distance", box=None, pad_edge=False)
     for obstacle in view.obstacles:
         has_place = obstacle.x_m is not None and obstacle.y_m is not None
-        # A device of an earlier release reports no floors, so all its obstacles are listed here.
+        # Obstacles that are on no floor are listed here.
         if not (has_place and view.floors) or obstacle.frame in {"", OWN_FRAME}:
             place = f"{obstacle.x_m:.1f}, {obstacle.y_m:.1f} {obstacle.frame}" if has_place else ""
             where = escaped(f"{obstacle.approach} {place}".strip())

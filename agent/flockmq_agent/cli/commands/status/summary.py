@@ -138,7 +138,7 @@ def render(report: DeviceReport, console: Console) -> None:
 
 
 def _render_disk(report: DeviceReport, console: Console) -> None:
-    """Print how much the store has written. Releases up to 0.10.0 do not report that."""
+    """Print how much the store has written."""
     if (written_bytes := report.counters.get("store_written_bytes")) is None:
         return
     line = f"disk: the store has written {written_bytes / 1e6:,.1f} MB since the start"

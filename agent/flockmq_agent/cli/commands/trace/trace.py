@@ -1,8 +1,8 @@
 """`flockmq trace`: asks all devices how they deliver the messages on a topic.
 
 The queries are calls made in the name of the connected device. Its retained statuses list the devices of the mesh, and
-each answer names the answering device's neighbours, so brokers without an agent are queried too. Devices of releases
-before 0.4.0 do not answer; their neighbours' answers show whether they are up.
+each answer names the answering device's neighbours, so brokers without an agent are queried too. If a device does not
+answer, its neighbours' answers show whether it is up.
 """
 
 from __future__ import annotations
@@ -179,7 +179,7 @@ class _Tracer:
                 )
 
     def _explain_silence(self) -> None:
-        """Classify the devices that did not answer: either they run an earlier release, or they are unreachable."""
+        """Classify the devices that did not answer: either they are up, or they are unreachable."""
         answers = [result.answer for result in self._results.values() if result.answer is not None]
         reachable = {self._device, *(name for answer in answers for name in answer.links)}
         for device, why in (pair for answer in answers for pair in answer.not_linked.items()):

@@ -17,7 +17,6 @@ function processorOf(runtime) {
 /** Return each model of a device as `{title, status, runsOn, ms}`, that of `[model]` first. A file has no status. */
 export function modelsOf({ models, others = [], runtime = "", accelerators = [], decision }) {
   const titleOf = ({ name, running }) => `${name} ${running ?? "–"}`;
-  // Up to release 0.12.0, a device does not say which of its models uses an accelerator.
   const runsOn = [...new Set([processorOf(runtime), ...(others.length ? [] : accelerators)])].filter(Boolean).join(", ");
   const own = models.filter(({ name }) => !others.some(([other]) => other === name));
   return [

@@ -62,7 +62,7 @@ class _FileList(msgspec.Struct):
 
     files: dict[str, Annotated[int, Meta(ge=1, le=CHUNKS_MAX)]] = {}
     counter: int = 0
-    """The counter of the newest version that is published, or about to be. Releases up to 0.3.0 omit it."""
+    """The counter of the newest version that is published, or about to be."""
 
 
 async def publish_to_sites(

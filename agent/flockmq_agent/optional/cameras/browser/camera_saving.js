@@ -22,7 +22,7 @@ export class CameraSaving {
     this.show(null);
   }
 
-  /** Show what the camera itself says with a frame. Earlier releases do not say `overridden`, and read no setting. */
+  /** Show what the camera itself says with a frame. */
   show(seen) {
     const keys = seen?.overridden;
     const masks = keys?.includes("masks") ? ", whose masks always stay" : "";

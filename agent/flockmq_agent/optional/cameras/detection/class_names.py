@@ -112,7 +112,7 @@ def _numbers(names: Mapping[int, str]) -> dict[str, int]:
 
 
 def _usual_mistake(names: Mapping[int, str], *, is_ssd: bool) -> Contradiction | None:
-    """Check labels without the number of classes, which some files and helpers up to release 0.13.0 do not tell."""
+    """Check labels without the number of classes, which some files do not tell."""
     why = "does not specify its number of classes, and the labels"
     if is_background(names.get(0, "")):
         do = "remove the first label, or write n/a there if the model does count the background"

@@ -58,7 +58,7 @@ class Detector:
             problem = f"kinds in [sensor]: {self.model.missing_kind}"
             if not any(kind in self.model.names.values() for kind in options.kinds):
                 raise SensorError(problem)
-            settings.warn_once(problem)  # release 0.1.0 accepted this, and counted the known ones
+            settings.warn_once(problem)  # the known ones are counted
         self.file = FileSource(options, self.model.pixels) if options.model else None
         # Reserve half of the deadline for the file, in case no other device answers.
         deadline_ms = options.deadline_ms / (2 if self.file else 1)

@@ -3,8 +3,8 @@
 The request, the frames and the camera's state all need the right to publish below `local/`, so a viewer neither turns
 them on nor sees them. Each frame carries the time at which it was taken.
 
-By default, frames are PNG files without compression. That loses no pixel, and is quick enough for the event loop. So
-each frame also keeps its place among the readings for a recorder of release 0.14.0. JPEG is encoded in a thread.
+By default, frames are PNG files without compression. That loses no pixel, and is quick enough for the event loop. JPEG
+is encoded in a thread.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Decides whether a payload on `local/flockmq/release` asks for a release.
 
-Release 0.6.0 documented any text, so `now`, `PRESS` and `checked by Anna` all release. But a switch also publishes its
+Any text is allowed, so `now`, `PRESS` and `checked by Anna` all release. But a switch also publishes its
 state at rest, and an empty message deletes a retained value. A payload therefore has to say something, and no part of
 it may say no.
 """

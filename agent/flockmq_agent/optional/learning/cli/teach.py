@@ -70,7 +70,7 @@ async def labels(target: Target, *, as_json: bool) -> None:
                 async for message in client.messages:
                     report = msgspec.json.decode(message.payload)
                     break
-    if report is None or "labels" not in report:  # releases before 0.3.0 send nothing
+    if report is None or "labels" not in report:
         raise NoDevice(f"{target} learns no labels; add [learn] to its device.toml")
     if as_json:
         print_json(report)

@@ -21,7 +21,7 @@ signed message of 248 KiB."""
 CLASSES_MAX: Final = 1_024
 """Maximum number of classes in a message."""
 REASONS_MAX: Final = 8
-"""Maximum number of reasons that a device gives for unused examples. Release 0.9.0 reads no more."""
+"""Maximum number of reasons that a device gives for unused examples."""
 ANSWER_BYTES_MAX: Final = 128 * 1024 * 1024
 """Maximum size of a device's kept answers: 880 pictures of 224 x 224 for a quantised model, or 440 for another."""
 ANSWER_INTERVAL_S: Final = 60.0

@@ -64,7 +64,7 @@ class DetectorFrame(JobAdapter):
         """
         if (
             self._asked is None
-        ):  # a helper up to release 0.8.0 is taken to run a version like the published one
+        ):  # a version that is not described is taken to be like the published one
             return self._published
         for interface in (self._asked, self._published):
             if interface.version == answered and _preparation(interface) == _preparation(

@@ -1,8 +1,8 @@
 """Finds the interface (input, pixel scaling and classes) of the model version that a helper runs.
 
 That is usually the published version, whose manifest every device has. During a rollout, or after a failed trial, the
-helper runs an earlier one. The caller then uses what it has seen before, or asks the helper. Helpers up to release
-0.8.0 cannot tell. A camera also asks once about the published version, since the manifest lacks what its file states.
+helper runs an earlier one. The caller then uses what it has seen before, or asks the helper. A camera also asks once
+about the published version, since the manifest lacks what its file states.
 """
 
 from __future__ import annotations

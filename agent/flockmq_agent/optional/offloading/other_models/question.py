@@ -1,8 +1,8 @@
 """Converts an input of the device's own model for a teacher, gate or expert, in the version that its helper runs.
 
-A picture travels as JPEG at the other model's size, and the helper scales it. If either device lacks OpenCV, the helper
-is of a release up to 0.8.0, or `[ask.privacy]` adds noise, the caller scales it and sends a tensor. Any other input is
-sent as it is, provided that both packages describe the same input.
+A picture travels as JPEG at the other model's size, and the helper scales it. If either device lacks OpenCV, or
+`[ask.privacy]` adds noise, the caller scales it and sends a tensor. Any other input is sent as it is, provided that
+both packages describe the same input.
 """
 
 from __future__ import annotations

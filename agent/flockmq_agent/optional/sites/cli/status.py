@@ -77,7 +77,7 @@ def render(summaries: dict[str, SiteSummary], console: Console, now_ms: int) -> 
     """Print the sites as a table, and their problems below."""
     table = Table("site", "", "devices", "lost", "models", "objects", box=None, pad_edge=False)
     for name, summary in sorted(summaries.items()):
-        state = "[green]there[/green]"  # scripts of earlier releases wait for this word
+        state = "[green]there[/green]"  # scripts wait for this word
         if summary.is_away(now_ms):
             since = time.strftime("%Y-%m-%d %H:%M", time.localtime(summary.at_ms / 1000))
             state = f"[red]lost since {since}[/red]"

@@ -12,7 +12,7 @@ A gateway gives up its responsibility in one of two ways:
 - Otherwise it *drains* its session while the other gateway is active: what it does not see in the mesh enters late.
 
 Both ways require that the successor has stored its own responsibility. So in doubt both gateways are responsible, and
-messages may be repeated. Releases up to 0.4.0 relieve nobody, and end their sessions without draining them.
+messages may be repeated.
 
 A takeover that leaves messages in the predecessor's session alone is a *gap*. The successor counts it as `in_gaps`, and
 as `in_gaps_ended` when it stops waiting. A predecessor that finds its session ended counts `in_gaps_lost`.
@@ -218,7 +218,7 @@ class SessionHandover:
         self._file.value = replace(self._file.value, relieved=dict(others[-GATEWAYS_MAX:]))
 
     def _stop_waiting_for(self, device: str, *, keeps_note: bool) -> None:
-        """Forget a predecessor that reads its session again, or has ended it. An earlier release may have lost it."""
+        """Forget a predecessor that reads its session again, or has ended it."""
         if self._takeover is not None and self._takeover.predecessor == device and not keeps_note:
             self._set_takeover(None)
         if device in (relieved := self._file.value.relieved):

@@ -167,7 +167,7 @@ class ProgressReporter:
     async def _choose_replica_holder(self) -> None:
         """Choose the first neighbour that agrees to keep replicas.
 
-        Neighbours without a boot number are skipped: they run release 0.1.0, which would show the request to clients.
+        Neighbours without a boot number are skipped.
         """
         host, now_s = self._host, time.monotonic()
         self._declined_s = {

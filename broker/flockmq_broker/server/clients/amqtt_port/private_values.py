@@ -1,7 +1,7 @@
 """The retained values that only amqtt's clients get, because their topic or their size keeps them from the fleet.
 
-Those that a client or a plugin has published are stored with the turn's commit, as values of the delivery log, which
-earlier releases ignore. Values above the fleet's size limit and those on topics with `$` end with the process.
+Those that a client or a plugin has published are stored with the turn's commit, as values of the delivery log. Values
+above the fleet's size limit and those on topics with `$` end with the process.
 """
 
 from __future__ import annotations

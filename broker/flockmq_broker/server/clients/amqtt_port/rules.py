@@ -2,8 +2,7 @@
 
 A topic must match a filter in `[amqtt]`: `in` for messages into the fleet, and `out` for messages from it. amqtt's
 topic plugins must also allow it. They are asked as if the device were a bridge with the client id `flockmq`, which
-subscribes to each topic that enters and publishes what `out` matches. Release 0.6.0 had such a bridge, so ACLs that
-were written for it keep working.
+subscribes to each topic that enters and publishes what `out` matches.
 
 The topics below `local/` can release a robot. So they cross only by a filter that names them, or by the default filters
 for the clients that are programs of the device. `rule` is for those, and `for_remote` restricts it for the others.

@@ -1,7 +1,7 @@
 """`SessionNames`: decides whether a client of amqtt's port has a session of its own, or that of flockmq's port.
 
 With `guarded = true`, a client id names the same session at both ports and on all devices, so a client may move between
-them. Otherwise the port's sessions are *amqtt-only*, as in release 0.8.0: their names end with AMQTT_ONLY_SUFFIX, and
+them. Otherwise the port's sessions are *amqtt-only*: their names end with AMQTT_ONLY_SUFFIX, and
 they stay on their device. They are also amqtt-only if plugins, rules or a public listener give some of the port's
 clients other rights, since a shared session would bypass those.
 

@@ -16,7 +16,7 @@ from flockmq_broker.storage.store.session_journal import StoredSession, is_will
 PUBLISH_FLAGS: Final = 0x0F
 HAS_PROPERTIES: Final = 0x10
 WAS_RETAINED: Final = 0x20
-"""Marks a message that was published as retained. Every PUBLISH has this bit, so earlier releases ignore it."""
+"""Marks a message that was published as retained."""
 EXPIRES_SHIFT: Final = 8
 _KIND: Final = PUBLISH_FLAGS | HAS_PROPERTIES | WAS_RETAINED
 _BIAS_MS: Final = 1 << 42

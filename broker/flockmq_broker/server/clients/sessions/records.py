@@ -1,6 +1,6 @@
 """Stores what the broker has learnt about the clients of persistent sessions, for eviction and their rights.
 
-The records are values of the delivery log, which earlier releases ignore. A session of a one-off client without a
+The records are values of the delivery log. A session of a one-off client without a
 certificate or amqtt has none, and the record of a client that keeps returning changes once a day.
 """
 

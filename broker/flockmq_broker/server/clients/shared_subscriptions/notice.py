@@ -24,7 +24,7 @@ class MovedMessage(msgspec.Struct, array_like=True):
     topic_field: bytes
     content: bytes
     left_ms: Annotated[int, msgspec.Meta(ge=0, le=1000 << 32)] = 0
-    """Milliseconds until the message expires; 0 if it does not, and always 0 from release 0.2.0."""
+    """Milliseconds until the message expires; 0 if it does not."""
 
 
 class Refusal(msgspec.Struct, array_like=True):
@@ -48,8 +48,7 @@ class SharedSubscriptionNotice(msgspec.Struct, omit_defaults=True):
     clock: int = 0
     """The hybrid clock of the claims in `taken`, of which the later one wins; or the clock of `among`."""
     among: list[str] | None = None
-    """The sender's division from `clock` on: the devices among which its messages are distributed. Empty means all.
-    None up to release 0.3.0."""
+    """The sender's division from `clock` on: the devices among which its messages are distributed. Empty means all."""
     taken: MessageIds = {}
     done: MessageIds = {}
     moved: list[MovedMessage] = []
@@ -57,5 +56,4 @@ class SharedSubscriptionNotice(msgspec.Struct, omit_defaults=True):
     """By device: the `moved` messages that it is to hand out. If the notice also has `taken`, `moved` are replicas for
     devices that joined later, and the messages not listed here stay with the sender."""
     refusal: Refusal | None = None
-    """The report about the messages that are `given` to `ANYBODY`. Releases up to 0.4.0 ignore it, and assign these
-    messages anew when no device claims them."""
+    """The report about the messages that are `given` to `ANYBODY`."""

@@ -5,7 +5,7 @@ origin announces the new one before its next message: the devices whose members 
 stream as the message, so every device gets the notice first, and all choose among the same devices. A device that does
 not yet know the members of all these devices waits for their announcements.
 
-Releases up to 0.3.0 announce no division, so their messages are distributed among all devices.
+The messages of a device that has announced no division are distributed among all devices.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Divisions:
         """By device in a division whose members are unknown here: the deadline for its announcement."""
 
     def __contains__(self, origin: str) -> bool:
-        """Return whether a device announces its divisions. Releases up to 0.3.0 do not."""
+        """Return whether a device announces its divisions."""
         return origin in self._history
 
     def note(self, origin: str, clock: int, devices: frozenset[str]) -> bool:

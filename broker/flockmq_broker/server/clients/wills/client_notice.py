@@ -28,13 +28,13 @@ class ClientNotice(msgspec.Struct, omit_defaults=True):
     wills: list[tuple[int, int]] = []
     """For each entry of `gone`: the hashes of the client id and of the will topic."""
     lost: list[LostConnection] = []
-    """For each entry of `gone`: the lost connection. Empty up to release 0.4.0."""
+    """For each entry of `gone`: the lost connection."""
     query: int = 0
     """The id of the query in `gone`."""
     here: list[str] = []
     """An answer: the will keys of clients that are connected to the sender."""
     answered: list[tuple[int, int]] = []
-    """For each entry of `here`: the ids of the will and of the query (`answers.py`). Empty up to release 0.4.0."""
+    """For each entry of `here`: the ids of the will and of the query (`answers.py`)."""
     published: list[int] = []
     """The ids of wills that the sender has published because their clients' device is lost."""
     resumed: list[tuple[str, str]] = []

@@ -65,7 +65,7 @@ class RegisteredWill(NamedTuple):
 
     @property
     def stored(self) -> tuple[str, int, int, int, int, bytes, bytes]:
-        """The stored form: the only message of a pseudo-session that no client can have. Older releases ignore it."""
+        """The stored form: the only message of a pseudo-session that no client can have."""
         will = self.will
         flags, content = will.qos << 1 | will.retained | will.delay_s << _DELAY_SHIFT, will.payload
         if will.properties:

@@ -1,4 +1,4 @@
-"""The table with the delivery log's metadata (`delivery_log/store_interface.py`). Earlier releases ignore it."""
+"""The table with the delivery log's metadata (`delivery_log/store_interface.py`)."""
 
 from __future__ import annotations
 

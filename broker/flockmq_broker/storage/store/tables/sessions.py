@@ -97,7 +97,7 @@ CREATE TABLE IF NOT EXISTS session_incoming (
             client_id: expiry
             for client_id, *expiry in database.execute("SELECT * FROM session_expiry")
         }
-        # Wills are stored as messages without a session, which older releases ignore.
+        # Wills are stored as messages without a session.
         sessions.update((client_id, 0) for client_id in messages if "\0" in client_id)
         return [
             StoredSession(

@@ -98,7 +98,7 @@ def build_overview(
 
     Args:
         report: The device's report.
-        world: The device's world; None if it publishes none, like a device of release 0.1.0.
+        world: The device's world; None if it publishes none, like a plain broker.
         topics: The busiest topics.
         messages_per_s: Rate of messages delivered to the device.
         elapsed_ms: Time since the last overview. Latencies are computed over this interval.
