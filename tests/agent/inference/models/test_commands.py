@@ -202,7 +202,7 @@ def test_version_is_published_replaced_and_rolled_back(here, call):
         until_running("1", plain)
         assert_one_line(
             call("model", "rollback", "occupancy", *desk),
-            "there is no earlier version with other files of occupancy; known versions: 1",
+            "occupancy has no usable version older than 1; .* known versions: 1",
         )
         assert "published as version 1, counter 1; signed by operator desk" in output_of(
             "model", "verify", "models/occupancy-1", *desk
