@@ -16,7 +16,7 @@ from flockmq_agent.world.floor.observing import POSE_REPORT
 if TYPE_CHECKING:
     from flockmq_agent.world.floor.cautious import CautiousObject
     from flockmq_agent.world.floor.fusion import ObservedTrack
-    from flockmq_agent.world.floor.index import Patch, Trail
+    from flockmq_agent.world.floor.index import Trail
     from flockmq_agent.world.floor.view import Floor
 
 BEYOND_EDGE_M: Final = 0.25
@@ -39,12 +39,18 @@ class Robot(NamedTuple):
             places += self.body.track.position, predicted_place(self.body, at_ns)
         return min((math.dist(place, then) for then in places), default=math.inf)
 
+    def fits(self, observed: ObservedTrack) -> bool:
+        """Return whether a track's last detection may be of this robot."""
+        return self.distance_m(observed) <= body_radius_m(self.body.track) + BEYOND_EDGE_M
+
 
 class Robots:
     """The robots with a body on one floor."""
 
     def __init__(self, floor: Floor) -> None:
         self._floor = floor
+        self._seen: dict[tuple[str, str, str], ObservedTrack | None] = {}
+        """The result of `_detected_by` for each track. A search asks once for each place of an object."""
         self._by_kind: dict[str, list[Robot]] = {}
         for patch in floor.pose_patches:
             for body in patch.observed_tracks.values():
@@ -55,11 +61,13 @@ class Robots:
         """Return the body of the robot that an object is, if all its detections agree with robots' poses."""
         if cautious.is_lost or cautious.object.kind not in self._by_kind:
             return None
-        bodies = [
-            self._detected_by(observed)
-            for observed in cautious.observed_tracks
-            if observed.sensor != POSE_REPORT
-        ]
+        bodies = []
+        for observed in cautious.observed_tracks:
+            if observed.sensor != POSE_REPORT:
+                key = observed.device, observed.sensor, observed.track.object
+                if key not in self._seen:
+                    self._seen[key] = self._detected_by(observed)
+                bodies.append(self._seen[key])
         return None if None in bodies else cautious.body or next(iter(bodies), None)
 
     def _detected_by(self, observed: ObservedTrack) -> ObservedTrack | None:
@@ -67,18 +75,20 @@ class Robots:
         robots = self._by_kind.get(observed.track.kind)
         if patch is None or not robots or observed.obstacle:  # a report is no detection
             return None
-        robot = min(robots, key=lambda robot: robot.distance_m(observed))
-        distance_m = robot.distance_m(observed)
-        if distance_m > body_radius_m(robot.body.track) + BEYOND_EDGE_M:
+        fitting = [robot for robot in robots if robot.fits(observed)]
+        if not fitting:
             return None
-        return None if _has_nearer(patch, observed, robot, distance_m) else robot.body
+        # Each robot explains one detection of a scan. Any further one is of something else.
+        track, distance_m = observed.track, _distance_m(fitting, observed)
+        nearer = sum(
+            (other.track.kind, other.track.age_ms) == (track.kind, track.age_ms)
+            and _distance_m(fitting, other) < distance_m
+            for other in patch.observed_tracks.values()
+        )
+        if nearer >= len(fitting):
+            return None
+        return min(fitting, key=lambda robot: robot.distance_m(observed)).body
 
 
-def _has_nearer(patch: Patch, observed: ObservedTrack, robot: Robot, distance_m: float) -> bool:
-    """Return whether the same scan has a detection that fits a robot better, so that this one is of something else."""
-    track = observed.track
-    return any(
-        (other.track.kind, other.track.age_ms) == (track.kind, track.age_ms)
-        and robot.distance_m(other) < distance_m
-        for other in patch.observed_tracks.values()
-    )
+def _distance_m(robots: list[Robot], observed: ObservedTrack) -> float:
+    return min(robot.distance_m(observed) for robot in robots)

@@ -110,3 +110,12 @@ def test_samples_suffice_of_a_near_robot_without_a_body(has_body):
 def test_observer_that_the_model_requires_is_wanted_wherever_it_is():
     needs = Surroundings(hall(), [], ["far/door"]).topic_needs(NOW_NS)
     assert list(needs.needed) == [f"flock/v1/{SITE}/tracks/far/door"]
+
+
+@pytest.mark.parametrize("reads_claims", [False, True])
+def test_device_that_reads_claims_gets_every_pose_of_a_distant_robot(reads_claims):
+    world = hall()
+    world.floor_state.needs.add(Need("", Sector(4), frozenset(), reads_claims=reads_claims))
+    world.apply(pose(500, 0, device="other"), NOW_NS)
+    distant = Surroundings(world, []).topic_needs(NOW_NS).distant
+    assert any("other" in each for each in distant) is not reads_claims

@@ -150,3 +150,34 @@ async def test_velocity_that_contradicts_the_positions_is_a_problem():
         assert [one["what"] for one in problems] == [
             "the velocity in its pose contradicts its positions"
         ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_ids", [False, True])
+async def test_robots_in_a_throng_that_all_see_each_other_have_one_row_each(has_ids):
+    names = "abcde"
+    paths = {name: list(drive(seed, 150)) for seed, name in enumerate(names)}
+    async with swarm(*names, floor=ROBOT) as fleet:
+        for step in range(10, 150):
+            for name, path in paths.items():
+                await publish_pose(fleet, name, *path[step][:2])
+                seen = {other: paths[other][step - 1][:2] for other in names if other != name}
+                scan = [
+                    {"kind": "robot", "x": x, "y": y} | ({"id": other} if has_ids else {})
+                    for other, (x, y) in seen.items()
+                    if math.dist((x, y), path[step][:2]) < 1.5
+                ]
+                await fleet.device(name).publish("local/flockmq/scan/eye", scan)
+            await asyncio.sleep(0.1)
+            for name in names:
+                assert sorted(rows(fleet, name, "robot", "x")) == sorted(set(names) - {name}), step
+
+
+async def test_device_with_commands_has_one_row_at_the_nearest_place():
+    async with swarm(*"ab", floor=ROBOT) as fleet:
+        fleet.device("a").world.floor_state.required.add(500_000_000, (), -math.inf)
+        for _ in range(5):
+            scan = [{"kind": "robot", "x": 2.7, "y": 0}]
+            await fleet.device("a").publish("local/flockmq/scan/eye", scan)
+            await stand(fleet, 0.1, a={"x_m": 0}, b={"x_m": 3, "load_kg": 2})
+        assert rows(fleet, "a", "robot", "x", "fields.load_kg") == {"b": [2.7, 2]}
