@@ -96,6 +96,8 @@ class Neighbours:
         """Take a link's running count of lost packets. The link is *lossy* for a while after each rise."""
         if (peer := self._state.peers.get(name)) is not None:
             peer.loss.update(losses, now_ns)
+            if now_ns < peer.loss.until_ns and peer.role.sent.clean_links:
+                self._attachments.needs_review = True
 
     def mark_hub_link(self, name: str) -> None:
         """Note that a link runs through a hub, which delays it, and does not prove who the neighbour is."""

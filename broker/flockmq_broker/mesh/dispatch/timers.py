@@ -233,6 +233,7 @@ class MeshTimers:
         state.interests.expire(now_ns)
         self._muting.on_timer(now_ns)
         self._attachments.forget_unread()
+        self._attachments.check_links(now_ns)
         state.hole_search.expire(now_ns)
         if state.hole_search.is_due(now_ns):
             self._search_holes(now_ns)

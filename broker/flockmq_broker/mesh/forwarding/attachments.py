@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.clocks.ticks import next_tick_ns
+from flockmq_broker.mesh.forwarding.backups import backed_up_origins, clean_links
 from flockmq_broker.mesh.forwarding.detours import candidates_for, is_redundant, near_names
 from flockmq_broker.mesh.forwarding.uplink_plan import Plan, plan_wired, plan_wireless
 from flockmq_broker.mesh.limits import MS, WORK_REQUEST
@@ -63,6 +64,7 @@ class Attachments:
         """The callbacks that run when an uplink fails to answer a probe in time."""
         self._has_spares = False
         self._lifeline: Peer | None = None
+        self._clean_links: tuple[str, ...] = ()
 
     def on_hello(self, peer: Peer, medium: int) -> None:
         """Store the medium that a neighbour's hello states."""
@@ -138,6 +140,15 @@ class Attachments:
         if self._awaited.forget_unread():
             self.needs_review = True
 
+    def check_links(self, now_ns: int) -> None:
+        """Have the neighbours told if this device's links have begun or ceased to be clean."""
+        if self.medium != UNKNOWN and self._find_clean_links(now_ns) != self._clean_links:
+            self.needs_review = True
+
+    def _find_clean_links(self, now_ns: int) -> tuple[str, ...]:
+        state = self._state
+        return clean_links(state.peers.values(), now_ns) if state.fleet_size.is_small else ()
+
     def next_ns(self) -> int | None:
         """Return when `handle_timer` may find a link quiet or overdue; None if neither can happen."""
         if self._lifeline is not None:
@@ -202,12 +213,16 @@ class Attachments:
         self._lifeline = plan.lifeline
         ordinary = [p for p in peers if not (p.name in plan.uses or p.role.received.use)]
         near = near_names(self._state.device, ordinary) if self._state.fleet_size.is_large else []
+        clean = self._clean_links = self._find_clean_links(now_ns)
+        links = {peer.name: peer.role.received.clean_links for peer in peers}
+        links[self._state.device] = clean
         changed = []
         for peer in peers:
             role, use = peer.role, plan.uses.get(peer.name, ORDINARY)
             detours = candidates_for(peer.name, near)
-            _tell(peer, plan, use, awaited if use == UPLINK else 0, detours)
+            _tell(peer, plan, use, awaited if use == UPLINK else 0, detours, clean)
             role.is_redundant = is_redundant(role)
+            role.backed_up = backed_up_origins(self._state.device, peer.name, links)
             if plan.distance_ms is not None and role.received.distance_ms is not None:
                 role.keeps_withheld = peer.window.is_paced
             if (agreed := max(use, role.received.use)) != role.use:
@@ -232,14 +247,17 @@ class Attachments:
                 self.probe(now_ns)
 
 
-def _tell(peer: Peer, plan: Plan, use: int, awaited: int, detours: tuple[str, ...]) -> None:
+def _tell(
+    peer: Peer, plan: Plan, use: int, awaited: int, detours: tuple[str, ...], clean: tuple[str, ...]
+) -> None:
     """Update and send a neighbour's ATTACHMENT. A mere change of distance is frequent, and waits for the next PONG."""
     sent, root = peer.role.sent, plan.roots.get(peer.name, "")
     before = (sent.root, sent.hops, sent.use, sent.awaited, sent.distance_ms is None, sent.detours)
     has_changed = before != (root, plan.hops, use, awaited, plan.distance_ms is None, detours)
+    has_changed = has_changed or sent.clean_links != clean
     if has_changed or sent.distance_ms != plan.distance_ms:
         peer.role.sent = Attachment(
-            sent.number + 1, root, plan.hops, use, awaited, plan.distance_ms, detours
+            sent.number + 1, root, plan.hops, use, awaited, plan.distance_ms, detours, clean
         )
     if has_changed:
         peer.send(peer.role.sent)

@@ -30,7 +30,7 @@ the reason why a bundle is missing, and another must then announce that bundle."
 
 def near_names(device: str, peers: list[Peer]) -> list[str]:
     """Return the sorted ids of the neighbours that have a short link, and a smaller id than this device."""
-    return sorted([peer.name for peer in peers if peer.name < device and _is_short(peer)])
+    return sorted([peer.name for peer in peers if peer.name < device and is_short(peer)])
 
 
 def candidates_for(name: str, near: list[str]) -> tuple[str, ...]:
@@ -44,6 +44,7 @@ def is_redundant(role: LinkRole) -> bool:
     return len(set(role.sent.detours).intersection(role.received.detours)) >= DETOURS_NEEDED
 
 
-def _is_short(peer: Peer) -> bool:
+def is_short(peer: Peer) -> bool:
+    """Return whether a link is direct, and quick enough to replace another."""
     rtt_ms = peer.role.rtt_ms
     return peer.window.is_paced and rtt_ms is not None and rtt_ms <= DETOUR_MS

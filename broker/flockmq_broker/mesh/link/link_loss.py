@@ -1,7 +1,8 @@
 """Knows whether a link is *lossy*: its TCP connection has lately lost a packet.
 
 Only the driver can tell, since a delay looks the same to the mesh whether a packet was lost or a device is busy. A
-lossy link carries obstacle updates that it would otherwise only announce (`forwarding/decision.py`).
+lossy link carries obstacle updates that it would otherwise only announce (`forwarding/decision.py`), and its ends get a
+copy of each flood from every neighbour (`forwarding/backups.py`).
 """
 
 from __future__ import annotations

@@ -43,6 +43,7 @@ class LinkRole:
 
     __slots__ = (
         "asked_ns",
+        "backed_up",
         "burst_pings",
         "is_overdue",
         "is_redundant",
@@ -79,6 +80,8 @@ class LinkRole:
         """Whether a probe's answer is overdue. Until it comes, the link is avoided as an uplink or backbone link."""
         self.is_redundant = False
         """Whether the link need not announce reliable bundles, because enough other paths do (`detours.py`)."""
+        self.backed_up: set[str] = set()
+        """The origins whose floods the neighbour gets from both the origin and another relay (`backups.py`)."""
 
     def is_within_backbone(self) -> bool:
         """Return whether both ends are wired devices of one backbone."""

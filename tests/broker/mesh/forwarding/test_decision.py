@@ -49,10 +49,12 @@ WAYS = [
     set(),
     {"large fleet", "relayed in a large fleet"},
     {"from the uplink"},
+    {"from its origin"},
 ]
 ROLES = [set(), {"lazy"}, {"spare"}, {"spare", "wireless"}, {"to a leaf"}]
 STATES = ["suspended", "muted", "redundant", "around leaves", "lossy", "late"]
 RARER_STATES = [{"lossy", each} for each in ("unpaced", "busy", "backlogged", "lossy sender")]
+RARER_STATES += [{"backed up"}, {"backed up", "suspended"}]
 
 
 def documented_rules():
@@ -100,6 +102,7 @@ def link_with(facts, origin):
         "redundant" in facts,
         "around leaves" in facts,
     )
+    peer.role.backed_up = {origin} if "backed up" in facts else set()
     peer.lateness.is_late, peer.window.is_paced = "late" in facts, "unpaced" not in facts
     peer.loss.update("lossy" in facts and "lossy sender" not in facts, NOW_NS)
     peer.shared_frame.release(NOW_NS)  # an idle link would not batch
@@ -117,7 +120,7 @@ def observed_action(mesh, facts, fields):
     """Forward a bundle, and name what its link has queued."""
     origin, sender = "a", None
     if "own" not in facts:
-        origin, sender = "z", Peer("c", NOW_NS, 0)
+        origin, sender = "z", Peer("z" if "from its origin" in facts else "c", NOW_NS, 0)
         sender.role.sent = replace(DETACHED, use=UPLINK * ("from the uplink" in facts))
         sender.loss.update("lossy sender" in facts, NOW_NS)
     mesh._state.peers.clear()

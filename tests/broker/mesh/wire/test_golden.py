@@ -42,7 +42,7 @@ FIELDS = {
         "inflates",
         "release",
     ),
-    32: ("number", "root", "hops", "use", "awaited", "distance_ms", "detours"),
+    32: ("number", "root", "hops", "use", "awaited", "distance_ms", "detours", "clean_links"),
     2: ("stamp", "spent_bytes", "granted_bytes", "lags"),
     6: ("full", "settled", "more", "vector_hash", "retained_hash", "floor", "entries", "graves"),
     7: ("ranges", "hops"),
