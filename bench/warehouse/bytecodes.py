@@ -28,7 +28,7 @@ CAUSES: Final = {
     "commits": ("broker/storage/", "broker/node/turn:Turn._commit"),
     "mesh timers": ("broker/mesh/state_machine:Mesh.handle_timer",),
     "dispatch": ("broker/node/subscribers:", "agent/core/parts/supervisor:PartSupervisor.deliver"),
-    "turns": ("broker/node/turn", "broker/node/fast_path:"),
+    "turns": ("broker/node/turn", "broker/node/triage:"),
     "lost objects": (
         "agent/world/floor/lost:",
         "agent/world/decision/lost:",

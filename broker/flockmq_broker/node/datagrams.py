@@ -10,16 +10,15 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.link.datagram_channel import Address, Datagram
     from flockmq_broker.mesh.state_machine import Mesh
-    from flockmq_broker.node.fast_path import FastPath
     from flockmq_broker.node.turn import Turn
 
 
 class Datagrams:
     """Connects a node's datagram sender and receiver to its sockets and its message delivery."""
 
-    def __init__(self, mesh: Mesh, turn: Turn, fast_path: FastPath) -> None:
+    def __init__(self, mesh: Mesh, turn: Turn) -> None:
         self.sender, self.receiver = mesh.datagram_sender, mesh.datagram_receiver
-        self._mesh, self._turn, self._fast_path = mesh, turn, fast_path
+        self._mesh, self._turn = mesh, turn
 
     def send_with(self, send: Callable[[Datagram], None]) -> None:
         """Register the function that transmits outgoing datagrams. It runs just before a turn's frames are written."""
@@ -29,4 +28,4 @@ class Datagrams:
         """Process a datagram from `origin`, and deliver its messages to this device's subscribers."""
         self.receiver.receive(origin, data, address, time.monotonic_ns())
         if self._mesh.events or self._mesh.muting.needs_review:
-            self._fast_path.on_datagram()
+            self._turn.on_datagram()

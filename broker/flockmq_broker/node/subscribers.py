@@ -43,6 +43,10 @@ class Subscribers:
         self._uncommitted: list[list[Delivered]] = []
         """The batches that were delivered ahead of this turn's commit."""
         self._uncommitted_topics: set[str] = set()
+        self._waiting_prefixes: tuple[str, ...] = ()
+        """The topic prefixes of the subscribers that wait for the disk."""
+        self.are_waiting = False
+        """Whether one of these subscribers gets a message with the next commit."""
         self.prefixes: tuple[str, ...] = ()
         """The topic prefixes of all subscribers together."""
         self.on_hidden: Callable[[Delivered], None] = lambda _: None
@@ -68,6 +72,9 @@ class Subscribers:
     def _set_callbacks(self, callbacks: list[_Subscription]) -> None:
         """Install a new list of subscriptions. The old list stays unchanged, since a delivery may be iterating it."""
         self._callbacks = callbacks
+        self._waiting_prefixes = _shortest(
+            [prefix for _, prefixes, waits in callbacks if waits for prefix in prefixes or ("",)]
+        )
         self.prefixes = _shortest(
             [prefix for subscriber in callbacks for prefix in subscriber[1] or ("",)]
         )
@@ -80,7 +87,10 @@ class Subscribers:
         if is_latest and not (waiting and any(message.topic in waiting for message in batch)):
             return self._call(batch, batch)
         self._uncommitted.append(batch)
-        waiting.update([message.topic for message in batch])
+        for message in batch:
+            waiting.add(message.topic)
+            if message.topic.startswith(self._waiting_prefixes):
+                self.are_waiting = True
         return self._call(batch, [])
 
     def deliver(self, event: DeliveryEvent, site: str) -> None:
@@ -107,7 +117,7 @@ class Subscribers:
             for _, released in groupby(free, lambda numbered: numbered[0]):
                 self._call([], [message for _, message in released])
         if batches := self._uncommitted:
-            self._uncommitted = []
+            self._uncommitted, self.are_waiting = [], False
             self._uncommitted_topics.clear()
             for batch in batches:
                 self._call([], self._pass_barrier(batch))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -46,6 +47,8 @@ class TurnSchedule:
     def __init__(self) -> None:
         self.due: asyncio.Handle | None = None
         """The scheduled end of this turn."""
+        self.advances = False
+        """Whether an advance is scheduled. The advance resets this."""
         self.closed = False
         """Whether scheduling has stopped."""
         self.pauses = False
@@ -68,9 +71,23 @@ class TurnSchedule:
         self._since_ns = 0
         self._turns = self._messages = self._spent_ns = 0  # totals since `_since_ns`
 
-    def drive(self, end_turn: Callable[[], None], on_timer: Callable[[], None]) -> None:
-        """Set the callbacks for the end of a turn and for the timer of `wake_at`. Call this before any request."""
-        self._end_turn, self._on_timer = end_turn, on_timer
+    def drive(
+        self,
+        end_turn: Callable[[], None],
+        advance: Callable[[], None],
+        on_timer: Callable[[], None],
+    ) -> None:
+        """Set the callbacks for a flush, an advance and the timer of `wake_at`. Call this before any request."""
+        self._end_turn, self._advance, self._on_timer = end_turn, advance, on_timer
+
+    def request_advance(self) -> None:
+        """Schedule an advance, which never waits for a batching pause."""
+        self.advances = True
+        asyncio.get_running_loop().call_soon(self._advance_if_due)
+
+    def _advance_if_due(self) -> None:
+        if self.advances:
+            self._advance()
 
     def request(self) -> None:
         """Schedule the flush that ends this turn, unless it is already scheduled."""
@@ -106,7 +123,8 @@ class TurnSchedule:
             self._timer.cancel()
         if not self.closed:
             self._timer_ns, self.wakes_ns = due_ns, max(due_ns, now_ns)
-            delay_s = (self.wakes_ns - now_ns) / 1e9
+            # uvloop rounds to milliseconds. A timer that ran too early would have to be set again.
+            delay_s = math.ceil((self.wakes_ns - now_ns) / 1e6) / 1e3
             self._timer = asyncio.get_running_loop().call_later(delay_s, self._wake)
 
     def wake_by(self, due_ns: int, now_ns: int) -> None:

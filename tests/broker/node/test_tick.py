@@ -1,17 +1,11 @@
 """The deliveries that wait for the tick, and those that wait for a commit, without a node."""
 
-from collections import deque
-from types import SimpleNamespace
-from unittest.mock import Mock
-
 import pytest
 
 from flockmq_broker.mesh.clocks.ticks import TICK_NS
 from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.mesh.tables.write_barrier import WriteBarrier
 from flockmq_broker.mesh.wire.bundle import Header, Message, lane_of
-from flockmq_broker.mesh.wire.traffic_classes import timely_lifetime_ms
-from flockmq_broker.node.fast_path import FastPath
 from flockmq_broker.node.subscribers import Subscribers
 from flockmq_broker.node.tick import BUSY_TURNS, FLOOD_TURNS, Tick, seconds_to_tick
 
@@ -57,26 +51,3 @@ def test_messages_that_waited_for_a_stalled_write_keep_their_batches():
     barrier.move(0, 2)
     subscribers.on_commit()
     assert batches == [["free"], ["x", "y"], ["y"]]
-
-
-def latest_value(topic, origin="a"):
-    made = event(topic, origin=origin, reliable=False)
-    return made._replace(header=made.header._replace(lifetime_ms=timely_lifetime_ms(1_000)))
-
-
-@pytest.mark.interpreted
-@pytest.mark.parametrize(
-    ("may_split", "ends_mute", "is_early"),
-    [(True, False, True), (False, False, False), (True, True, False)],
-)
-def test_all_values_of_a_datagram_are_delivered_at_once_unless_the_turn_must_come_first(
-    may_split, ends_mute, is_early
-):
-    values, early, schedule = [latest_value("x"), latest_value("y")], [], Mock()
-    mesh = SimpleNamespace(events=deque(values), muting=SimpleNamespace(needs_review=ends_mute))
-    turn = Mock(may_split=lambda: may_split, deliver_early=early.extend)
-    fast_path = FastPath("b", mesh, schedule, Tick())
-    fast_path.drive(turn)
-    fast_path.on_datagram()
-    assert (early, list(mesh.events)) == ((values, []) if is_early else ([], values))
-    assert schedule.request.called != is_early

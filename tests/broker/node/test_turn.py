@@ -17,14 +17,17 @@ from flockmq_broker.mesh.limits import CREDIT_BYTES, MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.control import Hello, encode_control
 from flockmq_broker.mesh.wire.frame import encode_credit, encode_frame
+from flockmq_broker.mesh.wire.traffic_classes import timely_lifetime_ms
 from flockmq_broker.node.problems import NodeProblems
 from flockmq_broker.node.publisher import Publisher
 from flockmq_broker.node.tick import Tick
+from flockmq_broker.node.triage import Triage
 from flockmq_broker.node.turn import FEW_MESSAGES, Turn
 from flockmq_broker.node.turn_schedule import TURNS_MIN, TurnSchedule
 from flockmq_broker.server.limits import LINK_AHEAD_BYTES
 from flockmq_broker.server.links.fault_switch import FaultSwitch
 from flockmq_broker.server.links.manager import Links
+from tests.broker.node.test_tick import event
 from tests.broker.node.virtual import run
 
 pytestmark = pytest.mark.interpreted
@@ -46,7 +49,7 @@ class Pipe:
 def turn_of(mesh, pipe, broker=None, commit=lambda *_, **__: True):
     schedule = TurnSchedule()
     links = Links("a", mesh, FaultSwitch(), Random(1), None, schedule.request, schedule.request)
-    links._links["h"] = SimpleNamespace(pipe=pipe)
+    links._links["h"] = SimpleNamespace(pipe=pipe, transport=None)
     commits = SimpleNamespace(
         commit=commit,
         turn=1,
@@ -64,9 +67,7 @@ def turn_of(mesh, pipe, broker=None, commit=lambda *_, **__: True):
     broker = broker or Mock()
     publisher.serve(broker)
     parts = "a", mesh, links, broker, publisher, commits, schedule
-    turn = Turn(*parts, Tick(), Mock(), Mock(), ())
-    schedule.drive(turn.flush, lambda: turn.run_timers() and turn.flush())
-    return turn
+    return Turn(*parts, Triage("a", mesh, schedule, Tick()), Mock(), Mock(), ())
 
 
 @pytest.mark.virtual_time
@@ -261,6 +262,23 @@ async def test_stop_waits_for_busy_links_but_at_most_a_second(sending_s, waited_
 
 
 @pytest.mark.virtual_time
+@pytest.mark.parametrize("reason", ["", "congestion", "end of a mute"])
+async def test_all_values_of_a_datagram_are_delivered_at_once_unless_frames_must_go_first(reason):
+    (mesh, turn), delivered = alone(), []
+    turn.flush()
+    turn.subscribe(lambda batch: delivered.append(batch[0].topic))
+    for value in map(event, "xy"):
+        header = value.header._replace(lane=4, lifetime_ms=timely_lifetime_ms(1_000))
+        mesh.events.append(value._replace(header=header))
+    mesh.is_congested, mesh.muting.needs_review = reason == "congestion", reason == "end of a mute"
+    turn.on_datagram()
+    assert delivered == ([] if reason else ["x", "y"])
+    await asyncio.sleep(0.001)
+    turn.close()
+    assert delivered == ["x", "y"]
+
+
+@pytest.mark.virtual_time
 async def test_each_datagram_is_sent_once():
     (mesh, turn), sent = alone(), []
     turn.send_datagram, mesh.datagram_sender.outgoing = sent.append, ["first", "second"]
@@ -302,9 +320,9 @@ async def test_events_reach_their_handlers_although_one_of_these_fails(must_leav
 async def test_each_reason_alone_keeps_a_turn_from_being_split(part, reason):
     _, turn = alone()
     turn.flush()
-    assert turn.send_early()
+    assert turn.send_ahead()
     setattr(getattr(turn, part), reason, 1)
-    assert not turn.may_split()
+    assert not turn._may_split()
     turn.close()
 
 

@@ -117,7 +117,7 @@ def test_pauses_are_tried_again_after_a_quiet_time() -> None:
 def test_turn_that_pauses_does_not_end_at_once(pauses) -> None:
     async def scenario():
         schedule = TurnSchedule()
-        schedule.drive(print, print)
+        schedule.drive(print, print, print)
         assert not schedule.ends_at_once()
         schedule.pauses = pauses
         schedule.request()
@@ -133,7 +133,7 @@ def test_turn_that_pauses_does_not_end_at_once(pauses) -> None:
 async def test_timer_fires_once_at_the_earliest_time(dues_ms, woken_ms):
     schedule, loop, woken = TurnSchedule(), asyncio.get_running_loop(), []
     began_s = loop.time()
-    schedule.drive(print, lambda: woken.append(round((loop.time() - began_s) * 1_000)))
+    schedule.drive(print, print, lambda: woken.append(round((loop.time() - began_s) * 1_000)))
     for each in dues_ms:
         schedule.wake_by(each * 1_000_000, 0)
     await asyncio.sleep(2)

@@ -129,16 +129,72 @@ async def test_untracked_obstacle_wakes_a_model_before_the_commit(busy, is_updat
 
 @pytest.mark.parametrize("qos", [0, 1])
 async def test_own_agents_obstacle_wakes_a_model_before_the_commit(row, qos):
-    def apply(*_):
-        row.b.publish_effect(OBSTACLE.replace("/a/", "/b/"), UNTRACKED, retained=False)
-
-    row.b.serve_operations(apply)
+    row.b.serve_operations(report_with(row.b))
     row.b.subscribe(
         wake_in(row.steps), prefixes=("flock/",), waits_for_disk=False, takes_samples=True
     )
     row.b.client_publish("local/flockmq/obstacle/person/report", b"{}", qos, retained=False)
     await asyncio.sleep(0.005)
     assert row.steps[:2] == ["model", "commit"]
+
+
+def note_sends(row):
+    send_frames = row.b.links.send_frames
+    row.b.links.send_frames = lambda now_ns: send_frames(now_ns) and not row.steps.append("send")
+
+
+async def test_neighbours_obstacle_starts_the_model_before_it_is_relayed(row):
+    row.b.subscribe(wake_in(row.steps), waits_for_disk=False, takes_samples=True)
+    note_sends(row)
+    row.a.publish_effect(OBSTACLE, UNTRACKED, retained=False)
+    await asyncio.sleep(0.005)
+    assert row.steps[:3] == ["model", "send", "commit"]
+
+
+@pytest.mark.parametrize("is_read", [False, True])
+async def test_own_pose_starts_the_model_that_reads_it_before_it_is_sent(row, is_read):
+    pose = "flock/v1/home/sensor/b/pose"
+    row.b.add_reader(lambda _: is_read)
+    note_sends(row)
+    row.b.client_publish(pose, b"{}", 0, retained=False)
+    await asyncio.sleep(0.005)
+    assert row.steps[:3] == ([pose, "woken", "send"] if is_read else ["send", pose, "woken"])
+
+
+@pytest.mark.parametrize(("devices", "sends"), [(3, 1), (FLOODED_DEVICES_MAX + 1, 0)])
+async def test_small_fleet_sends_the_first_report_of_a_burst_before_the_next_is_read(
+    row, devices, sends
+):
+    row.b.set_fleet_size(devices)
+    row.b.serve_operations(report_with(row.b))
+    note_sends(row)
+    for _ in range(3):
+        row.b.client_publish("local/flockmq/obstacle/person/report", b"{}", 0, retained=False)
+        assert row.steps == ["send"] * sends
+    await asyncio.sleep(0.005)
+    assert row.steps.count("send") == sends + 1
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+async def test_busy_node_stores_a_report_at_the_tick_unless_it_is_acknowledged(tmp_path, qos):
+    async with chain(tmp_path) as (node, *_):
+        await asyncio.sleep(3.3)
+        await asyncio.sleep(seconds_to_tick(0.2, time.monotonic_ns()) + 0.001)
+        node.serve_operations(report_with(node))
+        for each in [0] * BUSY_TURNS + [qos]:
+            node.client_publish("local/flockmq/obstacle/person/report", b"{}", each, retained=False)
+            await asyncio.sleep(0.005)
+        assert node._turn.owes_commit() == (not qos)
+        await asyncio.sleep(TICK_NS / 1e9)
+        assert not node._turn.owes_commit()
+
+
+def report_with(node):
+    def apply(*_):
+        topic = OBSTACLE.replace("/a/", f"/{node.device}/")
+        node.publish_effect(topic, UNTRACKED, retained=False)
+
+    return apply
 
 
 def wake_in(steps):
