@@ -102,7 +102,10 @@ class StopSignalPart(Part):
     def problems(self) -> Iterator[ProblemFinding]:
         if self._permit.operators == STOPPED:
             do = "run `flockmq swarm go` to resume"
-            yield ProblemFinding("stop", f"the {self._noun} is stopped", STOPPED, do, NOTE)
+            what, why = "is stopped", STOPPED
+            if not self._motors_have_stopped:
+                what, why = "is told to stop", f"{why}, but the motors are not reported as stopped"
+            yield ProblemFinding("stop", f"the {self._noun} {what}", why, do, NOTE)
         elif self._permit.operators == UNINFORMED and self._world.catch_up == ALONE:
             yield ProblemFinding(
                 "stop", f"the {self._noun} waits for its fleet", UNINFORMED,

@@ -71,7 +71,7 @@ async def test_rovers_stop_stay_stopped_and_go_on(folder):
 async def test_stop_holds_only_rovers_outlasts_a_restart_and_is_in_the_status(folder):
     def stopped_rovers():
         problems = fleet.device("camera").report()["problems"]
-        return [each["device"] for each in problems if each["what"] == "the rover is stopped"]
+        return [each["device"] for each in problems if each["what"] == "the rover is told to stop"]
 
     async with LocalFleet() as fleet:
         await fleet.add_device({"device": "camera"})

@@ -118,7 +118,7 @@ async def test_stop_of_a_revoked_operator_holds_and_is_not_said_to_have_ended(id
             "flock/v1/town/revocation/town", pem_payload(identities.revoke("bob"))
         )
         await until(lambda: r1.report()["identity"]["revoked"], "the revocation")
-        assert stop_problems(r1) == ["the robot is stopped"]
+        assert stop_problems(r1) == ["the robot is told to stop"]
         async with member(tmp_path, "r2", r1) as r2:
             await until(lambda: causes(r2) == {"operator"}, "the stop at a new robot")
             await order(r2, GO, tmp_path / "ann")

@@ -18,11 +18,15 @@ async def test_command_is_at_its_safest_value_and_not_at_its_fallback():
             await asyncio.sleep(0.2)
         return robot.report()["commands"][0]["value"]
 
+    def problems():
+        return [problem["what"] for problem in robot.report()["problems"]]
+
     async with LocalFleet() as fleet:
         robot = await fleet.add_device(curve_settings())
         assert await speed_after("false") == 1.5
         assert await speed_after(STOP) == 0
-        assert [problem["what"] for problem in robot.report()["problems"]] == [
-            "the robot is stopped"
-        ]
+        assert problems() == ["the robot is told to stop"]
+        await robot.node.publish("local/flockmq/motors", b'{"stopped": true}')
+        await asyncio.sleep(2)
+        assert problems() == ["the robot is stopped"]
         assert await speed_after(GO) == 1.5
