@@ -41,7 +41,7 @@ __all__ = ["run"]
 
 PICTURE_TOPIC: Final = "local/flockmq/picture"
 REQUEST_S: Final = 3.0
-"""These two repeat `contract/recording.py`, which the releases that `--against` measures may lack."""
+"""The releases that `--against` measures may lack the topic's constant, and keep a request for this long."""
 FRAMES_PER_S: Final = 20
 TURNS: Final = 10
 WARM_UP_FRAMES: Final = 5

@@ -1,13 +1,14 @@
 """What a device publishes only for `flockmq messages record`: its model's pictures, and the messages from before."""
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 
 from flockmq_broker.api.mqtt import KIB, MESSAGE_BYTES_MAX
 
 RECORD_TOPIC: Final = "local/flockmq/record"
-"""Request topic: a `PictureRequest` makes the device publish its model's pictures for `REQUEST_S`."""
+"""Request topic: a `PictureRequest` makes the device publish its model's pictures, until no client
+subscribes to them. So a request outlasts a stall of the link."""
 PICTURE_TOPIC: Final = "local/flockmq/picture"
 """Each picture that the model gets from a camera of this device, cropped and resized, as PNG. Only on request,
 and only for a client that subscribes to exactly this topic."""
@@ -17,8 +18,6 @@ CAMERA_TOPIC: Final = "local/flockmq/camera"
 """A `CameraState` after each request, and when it changes. It goes to the same clients as pictures."""
 NEWEST_TOPIC: Final = "local/flockmq/newest"
 """A list of `EarlierMessage`. Built only for a client that subscribes to exactly this topic."""
-REQUEST_S: Final = 3.0
-"""How long a request for pictures holds. The recorder repeats it, so the pictures end even if it is killed."""
 PAYLOAD_BYTES_MAX: Final = MESSAGE_BYTES_MAX - 16 * KIB
 """Maximum size of a picture's pixels, and of the list. The rest of a message is for PNG's structure and the topic."""
 PIXELS_MAX: Final = PAYLOAD_BYTES_MAX // 3
@@ -51,6 +50,12 @@ class CameraState(msgspec.Struct, frozen=True, omit_defaults=True):
     """The shortest time between two frames."""
     is_regular: bool = True
     """False if the frames show detected objects, and so come only while there are any."""
+    keys: dict[str, Any] = {}
+    """The camera's keys that change what a frame shows, or its time. Releases up to 0.15.0 send none."""
+    shared_size: tuple[int, int] | None = None
+    """While several recorders get frames: the width and the height that the first has asked for."""
+    jpeg_problem: str = ""
+    """A problem that concerns only the recorders of JPEG."""
 
 
 class EarlierMessage(msgspec.Struct, frozen=True):

@@ -5,12 +5,13 @@ import signal
 import time
 from contextlib import asynccontextmanager, suppress
 
+import aiomqtt
 import numpy as np
 import pytest
 
 from flockmq_agent.cli.commands.messages import record as recorder
 from flockmq_agent.cli.commands.messages.recording import open_recording
-from flockmq_agent.contract.recording import PICTURE_TOPIC
+from flockmq_agent.contract.recording import PICTURE_TOPIC, RECORD_TOPIC
 from flockmq_agent.optional.cameras.capture.reader import SourceLost
 from flockmq_agent.optional.cameras.model_pictures import part, recording
 from tests.agent.inference.workbench import MODEL, Workbench
@@ -164,7 +165,7 @@ async def test_cameras_fault_is_told_during_the_drive_and_in_the_summary(
         camera.fault = fault
         await drive.says(f"the camera of inputs.input is {fault}")
         what, why = (await drive.exit())[-1]
-    assert (what, fault in why, drive.process.returncode) == ("frames", True, 0)
+    assert (what, fault in why, drive.process.returncode) == ("frames", True, 1)
 
 
 async def test_backlog_is_fetched_with_its_own_times(car, wifi, tmp_path):
@@ -215,7 +216,7 @@ async def test_recording_goes_on_after_a_broken_connection(wifi, tmp_path):
         await drive.says("is missing messages from")
         await drive.more_frames()
         assert ("messages", "the connection to the device was broken") in await drive.exit()
-    assert drive.process.returncode == 0
+    assert drive.process.returncode == 1
 
 
 async def test_link_that_stays_silent_fails_the_recording_and_keeps_its_file(
@@ -249,10 +250,38 @@ async def test_jpeg_and_png_are_recorded_side_by_side(car, tmp_path):
         assert f'"version":{version}' in drive.path.read_text()[:50]
 
 
-async def test_jpeg_without_opencv_says_so(car, tmp_path, monkeypatch):
+@pytest.mark.parametrize("options", [(), ("--size", 16, 8), ("--jpeg", "--size", 16, 8)])
+async def test_second_recorder_cannot_change_the_size_of_the_first(car, tmp_path, options):
+    async with recording_at(car.port, tmp_path / "drive", *PICTURES) as first:
+        await first.more_frames()
+        words = "messages", "record", tmp_path / "next", "-p", car.port, "--pictures", *options
+        assert_one_line(await asyncio.to_thread(run_cli, *words), "--size 32 24")
+        await first.more_frames()
+        await first.exit()
+    assert {decoded(line).shape for line in first.lines()} == {(24, 32, 3)}
+
+
+async def test_one_request_holds_until_its_recorder_has_gone(car):
+    async with aiomqtt.Client("127.0.0.1", car.port) as client:
+        await client.subscribe(PICTURE_TOPIC)
+        await client.publish(RECORD_TOPIC, '{"size": [32, 24]}')
+        async with asyncio.timeout(DEADLINE_S):
+            for _ in range(80):  # four seconds of the camera
+                await anext(client.messages)
+    pictures = car._parts.require(part.ModelPicturesPart)
+    await until(lambda: pictures._size() is None, "the end of the request")
+
+
+async def test_jpeg_without_opencv_says_so_to_its_own_recorder(car, tmp_path, monkeypatch):
     monkeypatch.setattr(recording, "import_module", lambda _: __import__("no_opencv"))
-    async with recording_at(car.port, tmp_path / "drive", *PICTURES, "--jpeg") as drive:
+    async with (
+        recording_at(car.port, tmp_path / "png", *PICTURES) as png,
+        recording_at(car.port, tmp_path / "drive", *PICTURES, "--jpeg") as drive,
+    ):
         await drive.says("the device needs OpenCV for --jpeg")
+        await png.more_frames()
+        await png.exit()
+    assert "OpenCV" not in png.said
 
 
 async def test_recording_without_frames_is_renamed_and_the_next_have_their_own_size(car, tmp_path):
@@ -265,13 +294,10 @@ async def test_recording_without_frames_is_renamed_and_the_next_have_their_own_s
     assert not (tmp_path / "drive").exists()
     async with recording_at(car.port, tmp_path / "drive", *PICTURES) as first:
         await first.more_frames()
-        async with recording_at(
-            car.port, tmp_path / "next", "--pictures", "--size", 16, 8
-        ) as second:
-            await until(second.path.exists, "the second recording")
-            await first.exit()
-            await second.more_frames()
-            await second.exit()
+        await first.exit()
+    async with recording_at(car.port, tmp_path / "next", "--pictures", "--size", 16, 8) as second:
+        await second.more_frames()
+        await second.exit()
     assert {decoded(line).shape for line in first.lines()} == {(24, 32, 3)}
     assert {decoded(line).shape for line in second.lines()} == {(8, 16, 3)}
     assert "--size is not used" not in second.said

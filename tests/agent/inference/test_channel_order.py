@@ -1,6 +1,4 @@
-"""Models that take their images as BGR, and the warning for --mean without --deviation."""
-
-import json
+"""Models that take their images as BGR, and the refusal of --mean without --deviation."""
 
 import numpy as np
 import pytest
@@ -82,18 +80,9 @@ def test_examples_are_read_in_the_models_order(workbench):
 
 
 @pytest.mark.parametrize(
-    ("options", "warns"),
+    ("options", "is_refused"),
     [("--mean 0", True), ("--mean 0 --deviation 1", False), ("--deviation 255", False)],
 )
-def test_mean_without_deviation_gets_a_warning(workbench, options, warns):
+def test_mean_without_deviation_is_refused(workbench, options, is_refused):
     draft, printed = workbench.pack(MEANS, options)
-    assert draft is not None
-    assert ("warning: mean is set without deviation" in printed) is warns
-
-
-def test_warning_does_not_spoil_json(workbench):
-    (file := workbench.folder / "model.onnx").write_bytes(MEANS)
-    words = f"model pack {file} --name m --version 1 --task test -o {workbench.folder}/m --mean 0 --json"
-    _, printed, errors = workbench.call(*words.split())
-    assert json.loads(printed)["name"] == "m"
-    assert "without deviation" in errors
+    assert (draft is None, "without --deviation" in printed) == (is_refused, is_refused)

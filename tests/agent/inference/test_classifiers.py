@@ -117,7 +117,7 @@ async def test_bytes_in_a_reading_for_a_quantised_model_are_a_problem(workbench)
             "",
             "needs the Flex operator Erf of TensorFlow; convert the model without",
         ),
-        ("two_layers", "--mean 1", "", "are for images"),
+        ("two_layers", "--mean 1 --deviation 1", "", "are for images"),
         ("tflite_colour_means", "--mean 127,5", "", "has 2 numbers"),
         ("tflite_colour_means", "--deviation 0.229", "", "by 255"),
     ],

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.inputs import CameraInput, PicturesInput
     from flockmq_agent.core.interfaces.backend import Array, TensorInfo
     from flockmq_agent.inference.engine.tensors.image_input import PictureLayout
+
+FRAME_KEYS: Final = ("resolution", "rotate", "crop", "masks", "delay_ms")
+"""The keys that change what a frame shows, or its time."""
 
 
 class PictureSource:
@@ -59,6 +62,12 @@ class PictureSource:
         self.object: DetectedObject | None = None
         """The object that the picture shows, if the input takes `objects`."""
         self.rest_ms = 0 if isinstance(self.config, ObjectsInput) else self.config.rest_ms
+
+    @property
+    def frame_keys(self) -> dict[str, Any]:
+        """The keys that the device applies to its camera's frames before they are recorded, with JSON's types."""
+        keys = msgspec.json.decode(msgspec.json.encode(self.config))
+        return {key: keys[key] for key in FRAME_KEYS if key in keys and "pictures" not in keys}
 
     @property
     def newest_ns(self) -> float:

@@ -392,8 +392,19 @@ class EmbeddedBroker:
         No viewer, wildcard, bridge or callback gets it. The ACL and the rules of amqtt's port apply as well. The
         message has the timestamp of the moment that it shows, `age_ns` ago.
         """
+        router, targets = self._router, self._confidential_targets(topic)
+        router.route(topic, payload, 0, properties=timestamp(age_ns), to=targets)
+        router.ingress.request_flush()
+
+    def count_confidential_clients(self, topic: str) -> int:
+        """Return how many connected clients get what `send_confidential` sends on a topic."""
+        return sum(
+            session.output is not None for session, _, _ in self._confidential_targets(topic)
+        )
+
+    def _confidential_targets(self, topic: str) -> tuple[tuple[Session, int, tuple[int, ...]], ...]:
         router, port = self._router, self._router.topic_bridge
-        targets = tuple(
+        return tuple(
             (session, qos, options)
             for session, qos, options in self.trie.match(topic)[0]
             if isinstance(session, Session)
@@ -401,8 +412,6 @@ class EmbeddedBroker:
             and router.publisher.has_right(session, Right.LOCAL)
             and not (port is not None and port.hides(session, topic))
         )
-        router.route(topic, payload, 0, properties=timestamp(age_ns), to=targets)
-        router.ingress.request_flush()
 
     def watch_subscriptions(self, callback: Callable[[str], None]) -> None:
         """Call back with each filter to which a client subscribes."""

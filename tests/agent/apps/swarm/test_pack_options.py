@@ -12,7 +12,6 @@ from flockmq_agent.apps.swarm.template import create_swarm
 from flockmq_agent.cli.commands.model.app import pack
 from flockmq_agent.cli.commands.swarm.packing import pack_version
 from flockmq_agent.contract.errors import AgentError
-from flockmq_agent.inference.engine.model_options import ModelOptions
 from flockmq_agent.inference.models.packages.package import read_package
 from tests.agent.inference import model_kinds as kinds
 from tools.tflite_builder import Builder
@@ -101,13 +100,13 @@ def test_picture_of_floats_is_refused_until_the_file_says_how_to_scale_it(folder
     assert (draft.options.pixels, draft.rollout.latency_factor_max) == (((0,), (255,)), 0)
 
 
-def test_file_sets_the_channel_order_and_is_warned_of_a_missing_deviation(folder, capsys):
+def test_file_sets_the_channel_order_and_needs_a_deviation_for_its_mean(folder, capsys):
     save_pilot(folder, colour_means(LAST), SCALING + 'channels = "bgr"')
     assert packed(folder).options.channels == "bgr"
     assert "warning" not in capsys.readouterr().out
     (folder / "drive-1.toml").write_text("mean = 0")
-    assert packed(folder).options == ModelOptions(pixels=((0,), (1,)))
-    assert "warning: mean is set without deviation" in capsys.readouterr().out
+    with pytest.raises(AgentError, match="mean is set without deviation"):
+        packed(folder)
     (folder / "drive-1.toml").write_text(SCALING + 'channels = "brg"')
     with pytest.raises(AgentError, match=r"channels brg .* rgb or bgr; .* keys of drive-1\.toml"):
         packed(folder)

@@ -12,7 +12,6 @@ from flockmq_agent.cli.commands.messages.message_line import MessageLine
 from flockmq_agent.cli.commands.messages.recording import HEADER
 from flockmq_agent.contract.local_topics import AGENTS_TOPIC, STATUS_TOPIC, STOP_TOPIC
 from flockmq_agent.contract.recording import NEWEST_TOPIC, PICTURE_TOPIC
-from flockmq_agent.optional.cameras.model_pictures import recording
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL, Workbench
 from tests.agent.optional.cameras.scripted import film
@@ -104,7 +103,7 @@ async def test_pictures_on_a_topic_give_the_devices_results(drive, model, option
     resized = drive.tried("drive", "--size", 10, 8, "--deviation", 255)[0]["inputs"]["input"]
     assert np.shape(resized) == (8, 10, 3)
     assert 0.5 < np.max(resized) <= 1
-    assert "mean is set without deviation" in drive.run("drive", "--mean", 0).out
+    assert_one_line(drive.run("drive", "--mean", 0), "without --deviation")
 
 
 @pytest.mark.slow
@@ -152,8 +151,18 @@ async def test_cameras_pictures_are_published_only_while_they_are_requested(driv
         )
         assert "the running version asks for 6 x 4" in result.out
 
-        monkeypatch.setattr(recording, "REQUEST_S", 0)
-        await pi.device.node.publish("local/flockmq/record", b"{}")
+        for key in "rotate = 180", "masks = [[[0, 0], [1, 0], [1, 1]]]":
+            text = (drive.folder / "pi.toml").read_text()
+            (drive.folder / "pi.toml").write_text(text.replace("crop", f"{key}, crop"))
+            assert_one_line(await asyncio.to_thread(drive.run, "drive"), f"now has {key[:6]}")
+            assert not (drive.folder / "out").exists()
+            (drive.folder / "pi.toml").write_text(text)
+
+        await until(
+            lambda: not pi.device.node.count_confidential_clients(PICTURE_TOPIC),
+            "the recorder's end",
+        )
+        await five_runs()
         (drive.folder / "drive").unlink()
         await drive.record(pi, five_runs, "#", PICTURE_TOPIC)
         assert not drive.count(PICTURE_TOPIC)

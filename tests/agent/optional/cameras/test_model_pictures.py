@@ -15,7 +15,6 @@ from flockmq_agent.inference.engine.results import InferenceResult, Provenance
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.inference.local.result_cache import ResultCache
 from flockmq_agent.optional.cameras.capture.reader import Frame
-from flockmq_agent.optional.cameras.model_pictures import recording
 from flockmq_agent.optional.cameras.model_pictures.part import ModelPicturesPart
 from flockmq_agent.optional.cameras.tracking.tracker import Track
 from flockmq_agent.rules.rule import Rule
@@ -220,8 +219,7 @@ async def test_rule_holds_as_long_as_it_does_for_any_object_in_sight(workbench, 
 
 
 @pytest.mark.slow
-async def test_objects_are_recorded_on_request_before_any_version(workbench, monkeypatch):
-    monkeypatch.setattr(recording, "REQUEST_S", 3600)
+async def test_objects_are_recorded_on_request_before_any_version(workbench):
     async with camera(workbench, '{ objects = "door", crop = 0.5 }') as pi:
         see = in_place_of_the_camera(pi)
         async with aiomqtt.Client("127.0.0.1", pi.device.port) as recorder:

@@ -64,6 +64,7 @@ def record(
 
     The recorder warns about each gap, and reconnects if the connection breaks. Before it exits, it fetches any
     messages that are still queued for it on the device. Press Ctrl-C a second time to skip that.
+    A recording with gaps is kept, and the exit status is 1.
     """
     from flockmq_agent.cli.commands.messages.record import record as do_record
     from flockmq_agent.contract.recording import PIXELS_MAX, PictureRequest
@@ -76,7 +77,8 @@ def record(
         raise typer.BadParameter(f"--size is limited to {PIXELS_MAX:,} pixels; try 640 480")
     request = PictureRequest(size, jpeg) if pictures else None
     topic_filters = checked_filters(topic_filter)
-    run_async(do_record(connection.target(), file, topic_filters, count, seconds, request))
+    if not run_async(do_record(connection.target(), file, topic_filters, count, seconds, request)):
+        raise typer.Exit(1)
 
 
 @app.command()

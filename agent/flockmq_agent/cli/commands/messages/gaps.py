@@ -124,7 +124,10 @@ class GapFinder:
     def end(self, end_ms: int | None) -> None:
         """Note the end of the recording; None for the time of its last line."""
         self._end_slowness(self._frame_ms or 0)
-        self._close(self._last_ms if end_ms is None else end_ms)
+        # The frames of the last moments are still on their way from a camera with a delay.
+        delay_ms = self._camera.keys.get("delay_ms")
+        end_ms = self._last_ms if end_ms is None else end_ms
+        self._close(end_ms - delay_ms if isinstance(delay_ms, int) else end_ms)
 
     def missing_frames(self, now_ms: int) -> Gap | None:
         """Return the gap in the frames that lasts until now; None if there is none."""

@@ -39,8 +39,9 @@ BEHIND_S: Final = 2.0
 """The backlog at which the user is warned. Wi-Fi often stalls for a second, and loses nothing."""
 ANSWER_S: Final = 5.0
 """The time after which a device that has not sent its clock or its camera's state is taken to have none."""
-SILENCE_S: Final = 15.0
-"""A connection without ticks for this long counts as broken. TCP would by then retry only every 15 s or more."""
+SILENCE_S: Final = 60.0
+"""A connection without ticks for this long counts as broken, as for MQTT's keep-alive. A new connection would lose
+what waits at the device, so a shorter stall must not end this one."""
 RETRY_S: Final = 1.0
 RECONNECT_S: Final = 90.0
 """How long the recorder tries to connect again: long enough for a Pi to restart. An estimate."""
@@ -62,11 +63,12 @@ async def record(
     messages_max: int | None,
     seconds: float | None,
     request: PictureRequest | None = None,
-) -> None:
+) -> bool:
     """Save messages in a new file until Ctrl-C, or until the message count or the time limit is reached.
 
     Without filters, all topics are saved, after the messages that the device has heard before. With a `request`, so
     are the frames of its model. A recording without any of the requested frames has failed, and is renamed.
+    Returns whether the recording is free of gaps.
 
     Raises:
         NoDevice: No broker answers, or the connection is broken at the end.
@@ -74,7 +76,7 @@ async def record(
         RecordingError: The file exists, or cannot be written. No requested frame has come.
     """
     try:
-        await _Recorder(target, path, topic_filters, messages_max, request).run(seconds)
+        return await _Recorder(target, path, topic_filters, messages_max, request).run(seconds)
     except FileExistsError:
         raise RecordingError(f"{path} already exists; choose another name") from None
     except OSError as error:
@@ -106,8 +108,8 @@ class _Recorder:
         self._end_ms: int | None = None
         self._is_impatient = self._is_behind = self._is_checked = False
 
-    async def run(self, seconds: float | None) -> None:
-        """Record, and print the summary."""
+    async def run(self, seconds: float | None) -> bool:
+        """Record, and print the summary. Return whether the recording is free of gaps."""
         receiving = asyncio.create_task(self._keep_receiving())
         try:
             with _on_interrupt(self._on_interrupt):
@@ -126,6 +128,7 @@ class _Recorder:
             raise KeyboardInterrupt  # while it was connecting
         if self._broken is not None:
             raise self._broken[1]
+        return not self._writer.has_gaps
 
     def _now_us(self) -> int:
         return (self._epoch_ns + time.monotonic_ns()) // 1000
@@ -151,6 +154,8 @@ class _Recorder:
             return self._stopping.is_set()
         if seconds is not None and now_us / 1000 >= writer.start_ms + 1000 * seconds:
             self._stop(writer.start_ms + round(1000 * seconds))
+        if self._pictures and self._pictures.refusal:
+            self._stop(now_us // 1000)
         if writer.is_full:
             return True
         if timeline is None:
@@ -192,6 +197,7 @@ class _Recorder:
 
     async def _keep_receiving(self) -> None:
         """Receive, and connect again after a loss. Return if the connection stays broken."""
+        retries_end_s = 0.0
         while True:
             try:
                 async with listen(self._target, quiet=self._writer is not None) as client:
@@ -201,7 +207,8 @@ class _Recorder:
                     raise
                 if self._broken is None:
                     self._note_loss(self._writer, error)
-                elif self._now_us() / 1000 > self._broken[0] + 1000 * RECONNECT_S:
+                    retries_end_s = time.monotonic() + RECONNECT_S
+                elif time.monotonic() > retries_end_s:
                     return
             await asyncio.sleep(RETRY_S)
 

@@ -64,6 +64,11 @@ class RecordingWriter:
         """Whether the recording has as many messages as the user has asked for."""
         return self.messages == self._messages_max
 
+    @property
+    def has_gaps(self) -> bool:
+        """Whether messages or frames are missing."""
+        return bool(self._finder.gaps)
+
     def write(self, line: MessageLine) -> None:
         """Append a line, unless the recording is full. No line is earlier than the one before it."""
         if self.is_full:

@@ -16,7 +16,6 @@ from flockmq_agent.contract.recording import (
     PICTURE_TOPIC,
     PIXELS_MAX,
     RECORD_TOPIC,
-    REQUEST_S,
     CameraState,
 )
 from flockmq_agent.inference.engine.tensors.picture_files import declared_size
@@ -32,6 +31,8 @@ if TYPE_CHECKING:
 
 OLD_SIZE_MS: Final = 1_000
 """How long frames may have the size of an earlier request, while the device has not reported on its camera."""
+REPEAT_S: Final = 1.0
+"""The interval of the requests. Only for 0.15.0: such a device forgets a request after 3 s."""
 
 
 class RequestedPictures:
@@ -42,6 +43,8 @@ class RequestedPictures:
         self.topic = JPEG_TOPIC if request.jpeg else PICTURE_TOPIC
         self._camera: CameraState | None = None
         """The device's last report."""
+        self.refusal = ""
+        """Why this recorder cannot get frames beside another; empty if it can."""
         self._size = request.size
         """The size of the last saved frame, or else the requested one."""
 
@@ -50,7 +53,7 @@ class RequestedPictures:
         with suppress(aiomqtt.MqttError):  # the recording itself reports a lost connection
             while not stopping.is_set():
                 await client.publish(RECORD_TOPIC, msgspec.json.encode(self.request))
-                await wait_for_event(stopping, REQUEST_S / 3)
+                await wait_for_event(stopping, REPEAT_S)
             client.unsubscribe_nowait(self.topic)
 
     def accepts(self, line: MessageLine, since_start_ms: int, say: Callable[[str], None]) -> bool:
@@ -58,7 +61,8 @@ class RequestedPictures:
         if line.topic == CAMERA_TOPIC:
             before = self._camera
             with suppress(msgspec.DecodeError):
-                self._camera = msgspec.json.decode(line.payload, type=CameraState)
+                self._camera = self._own_part(msgspec.json.decode(line.payload, type=CameraState))
+                line.payload = msgspec.json.encode(self._camera).decode()
             return self._camera != before
         if line.topic != self.topic:
             return line.topic != RECORD_TOPIC
@@ -77,8 +81,18 @@ class RequestedPictures:
         line.topic, self._size = PICTURE_TOPIC, size
         return True
 
+    def _own_part(self, camera: CameraState) -> CameraState:
+        """Return a report without what concerns other recorders."""
+        size = camera.shared_size
+        if size and size != self.request.size and not camera.version_size:
+            self.refusal = f"another recorder has set the size; wait for it, or write --size {size[0]} {size[1]}"
+        problem = camera.problem or (camera.jpeg_problem if self.request.jpeg else "")
+        return msgspec.structs.replace(camera, problem=problem, shared_size=None, jpeg_problem="")
+
     def why_none(self) -> str:
         """Say why no frame has come."""
+        if self.refusal:
+            return self.refusal
         if self._camera is not None:
             return printable(self._camera.problem) or "the camera has not delivered one yet"
         size = "" if self.request.size else "add --size WIDTH HEIGHT if no version runs; "

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.limits import CLASS_CHARACTERS_MAX
 from flockmq_agent.core.interfaces.backend import StateKind
@@ -48,6 +47,11 @@ def parse_model_options(
     pixels = None
     if mean or deviation:
         pixels = _colours("--mean", mean or "0"), _colours("--deviation", deviation or "1")
+        if not deviation:
+            raise ModelUnusable(
+                "--mean is set without --deviation; add the value used in training, such as 255 for values from 0 "
+                "to 1, or 1 if the model needs no scaling"
+            )
         if max(pixels[1]) < 1 or min(pixels[1]) <= 0:
             raise ModelUnusable(
                 "--mean and --deviation refer to pixels from 0 to 255, and the standard deviation must be above 0; "
@@ -60,15 +64,6 @@ def parse_model_options(
         pixels=pixels,
         channels=_channel_order(channels),
     )
-
-
-def warn_of_missing_deviation(mean: str, deviation: str) -> None:
-    """Print a warning if pixels are shifted but not scaled, and the user may have forgotten the scaling."""
-    if mean and not deviation:
-        print_line(
-            "warning: mean is set without deviation, so the pixels are not scaled; set deviation to the value used "
-            "in training, such as 255 for values from 0 to 1, or to 1 if the model needs no scaling"
-        )
 
 
 def _channel_order(text: str) -> ChannelOrder | None:

@@ -388,6 +388,8 @@ class RecordedDevice:
         elif message.topic == CAMERA_TOPIC:
             with suppress(msgspec.DecodeError):
                 self._camera = msgspec.json.decode(message.payload, type=CameraState)
+            for picture in self.pictures.values():
+                picture.check_camera(self._camera.keys)
 
     def _take_pose(self, message: Delivered) -> None:
         """Use the robot's own reading of its pose, which is newer and more exact than the pose that it reports."""

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flockmq_agent.contract.errors import RecordingError
 from flockmq_agent.core.config.tables.inputs import PicturesInput
@@ -17,11 +18,17 @@ from flockmq_agent.optional_table import load_hook
 from flockmq_broker.api.security import ManifestSignatureError
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from flockmq_agent.core.interfaces.backend import Array
     from flockmq_agent.inference.engine.model_options import PixelScaling
     from flockmq_agent.inference.engine.tensors.image_input import PictureLayout
     from flockmq_agent.inference.local.picture_input import PictureSource
     from flockmq_broker.api.topics import Delivered
+
+
+class OtherCameraError(RecordingError):
+    """A recording's frames were taken with other camera keys. The message lacks the recording's name."""
 
 
 class PictureForm(NamedTuple):
@@ -74,6 +81,19 @@ class RecordedPicture:
             manifest = read_manifest(read_document(None, topic, payload).data)
             inputs = manifest.options.describe_inputs(declared_inputs(manifest))
             self._published = next(filter(picture_layout, inputs), None)
+
+    def check_camera(self, recorded: Mapping[str, Any]) -> None:
+        """Raise OtherCameraError if the frames were recorded with other camera keys than the input has."""
+        for key, value in self._source.frame_keys.items():
+            if recorded.get(key, value) != value:
+                was, now = (
+                    f"no {key}" if each is None else f"{key} = {json.dumps(each):.80}"
+                    for each in (recorded[key], value)
+                )
+                raise OtherCameraError(
+                    f"its frames were recorded with {was}, but {self._source.setting} now has {now}; record it "
+                    "again, or use it with a copy of the config file that has the earlier value"
+                )
 
     def take(self, message: Delivered, now_ns: int) -> None:
         """Give the input a picture. Raises InputRefused if it is unusable, and RecordingError if no size is known."""

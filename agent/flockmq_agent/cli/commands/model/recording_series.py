@@ -13,6 +13,7 @@ from flockmq_agent.cli.commands.messages.recording import open_recording
 from flockmq_agent.cli.commands.model.comparison import count_reason
 from flockmq_agent.cli.commands.model.frozen_frames import with_backdated_freezes
 from flockmq_agent.cli.commands.model.recorded_device import RecordedDevice
+from flockmq_agent.cli.commands.model.recorded_picture import OtherCameraError
 from flockmq_agent.cli.commands.model.recording_start import RecordingStart
 from flockmq_agent.cli.commands.model.trial_settings import read_labels
 from flockmq_agent.cli.output.text import count_of, print_line, printable
@@ -102,7 +103,10 @@ class RecordingSeries:
                 self._follow_progress(index, recording)
                 for number, messages in enumerate(recording.parts(), 1):
                     name = str(path) if number == 1 else f"recording {number} in {path}"
-                    self._replay_one(name, messages, backends, take)
+                    try:
+                        self._replay_one(name, messages, backends, take)
+                    except OtherCameraError as error:
+                        raise RecordingError(f"{name} cannot be used: {error}") from None
                     which = "" if number == 1 else f" (in recording {number} of that file)"
                     self.gaps += [warning + which for warning in recording.warnings()]
         if not any(replayed.usable_runs for replayed in self._replayed):

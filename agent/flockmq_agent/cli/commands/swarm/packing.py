@@ -12,7 +12,6 @@ from flockmq_agent.apps.swarm.pack_options import CAMERA_KEYS, PackOptions, as_k
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
 from flockmq_agent.cli.commands.model.model_options import (
     parse_model_options,
-    warn_of_missing_deviation,
 )
 from flockmq_agent.cli.commands.model.pack import DetectorOptions, ExampleOptions, pack
 from flockmq_agent.cli.output.text import print_line
@@ -114,7 +113,6 @@ def _pack(version: Version, options: PackOptions, detector: DetectorOptions, pac
         ExampleOptions(_path(options.examples), options.features),
         options.length, softmax=options.softmax, is_temporary=True,
     )  # fmt: skip
-    warn_of_missing_deviation(mean, deviation)
 
 
 def _fitted(options: PackOptions, version: Version, picture_keys: Sequence[str]) -> PackOptions:

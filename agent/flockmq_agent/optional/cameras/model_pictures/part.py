@@ -82,6 +82,7 @@ class ModelPicturesPart(Part):
         assert inputs.picture is not None
         self._inputs, self._setting = inputs, inputs.picture.setting
         self._config = with_timeout(inputs.picture, sensors_of_model(context.config))
+        self._frame_keys = inputs.picture.frame_keys
         self._gate = MotionGate(inputs.picture.rest_ms * 1_000_000)
         is_own = not isinstance(self._config, PicturesInput)
         self._recording = PictureRecording(context.node, self._camera_state) if is_own else None
@@ -181,6 +182,7 @@ class ModelPicturesPart(Part):
             version_size=size and (size[1], size[0]),
             interval_ms=round(1000 / config.frames_per_s) if isinstance(config, CameraInput) else 0,
             is_regular=self._objects is None,
+            keys=self._frame_keys,
         )
 
     def _tell_model(self) -> None:

@@ -26,7 +26,6 @@ from flockmq_agent.contract.recording import (
     PICTURE_TOPIC,
     PIXELS_MAX,
     RECORD_TOPIC,
-    REQUEST_S,
     CameraState,
     PictureRequest,
 )
@@ -65,7 +64,8 @@ class PictureRecording:
     def __init__(self, node: BrokerNode, camera_state: Callable[[], CameraState]) -> None:
         self._node, self._camera_state = node, camera_state
         self._size: tuple[int, int] | None = None
-        self._until_s = {PICTURE_TOPIC: 0.0, JPEG_TOPIC: 0.0}
+        self._requested: set[str] = set()
+        """The topics of the formats that recorders have asked for."""
         self._reported, self._reported_ns = CameraState(), 0
         self._waiting: deque[tuple[Array, int]] = deque(maxlen=WAITING_MAX)
         """The frames for the encoder, each with the time at which it was taken."""
@@ -87,9 +87,9 @@ class PictureRecording:
             self._report(state, captured_ns)
         if picture is None or picture.size > 3 * PIXELS_MAX:
             return
-        if self._wants(PICTURE_TOPIC):
+        if PICTURE_TOPIC in self._requested:
             self._send(PICTURE_TOPIC, _as_png(picture), captured_ns)
-        if self._wants(JPEG_TOPIC) and self._opencv is not None:
+        if JPEG_TOPIC in self._requested and self._opencv is not None:
             if len(self._waiting) == WAITING_MAX:
                 self._jpeg_problem = _TOO_SLOW
             self._waiting.append((picture, captured_ns))
@@ -112,10 +112,12 @@ class PictureRecording:
             self._jpeg_problem = ""
 
     def _is_requested(self) -> bool:
-        return time.monotonic() < max(self._until_s.values())
+        """Drop the requests whose recorders have gone, and return whether any is left."""
+        self._requested = set(filter(self._node.count_confidential_clients, self._requested))
+        return bool(self._requested)
 
-    def _wants(self, topic: str) -> bool:
-        return time.monotonic() < self._until_s[topic]
+    def _is_shared(self) -> bool:
+        return sum(map(self._node.count_confidential_clients, (PICTURE_TOPIC, JPEG_TOPIC))) > 1
 
     def _on_requests(self, batch: list[Delivered]) -> None:
         for message in batch:
@@ -124,8 +126,9 @@ class PictureRecording:
                     self._take(msgspec.json.decode(message.payload, type=PictureRequest))
 
     def _take(self, request: PictureRequest) -> None:
-        self._size = request.size and (request.size[1], request.size[0])
-        self._until_s[JPEG_TOPIC if request.jpeg else PICTURE_TOPIC] = time.monotonic() + REQUEST_S
+        if not (self.size and self._is_shared()):
+            self._size = request.size and (request.size[1], request.size[0])
+        self._requested.add(JPEG_TOPIC if request.jpeg else PICTURE_TOPIC)
         if request.jpeg and self._opencv is None:
             self._has_work.set()
         self._report(self._state(), time.monotonic_ns())
@@ -137,9 +140,10 @@ class PictureRecording:
             problem = "add --size WIDTH HEIGHT if no version runs"
         elif size[0] * size[1] > PIXELS_MAX:
             problem = f"the model takes more than the {PIXELS_MAX:,} pixels that can be recorded"
-        elif self._wants(JPEG_TOPIC):
-            problem = problem or self._jpeg_problem
-        return msgspec.structs.replace(state, problem=problem)
+        shared_size = (self._size[1], self._size[0]) if self._size and self._is_shared() else None
+        return msgspec.structs.replace(
+            state, problem=problem, shared_size=shared_size, jpeg_problem=self._jpeg_problem
+        )
 
     def _report(self, state: CameraState, at_ns: int) -> None:
         """Send the state with a time just before `at_ns`, but after the last report's, since recorders sort by time."""
