@@ -3,17 +3,10 @@
 import pytest
 
 from flockmq_broker.mesh.clocks.ticks import TICK_NS
-from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.mesh.tables.write_barrier import WriteBarrier
-from flockmq_broker.mesh.wire.bundle import Header, Message, lane_of
 from flockmq_broker.node.subscribers import Subscribers
 from flockmq_broker.node.tick import BUSY_TURNS, FLOOD_TURNS, Tick, seconds_to_tick
-
-
-def event(*topics, origin="a", priority=2, reliable=True):
-    header = Header(origin, lane_of(priority, reliable=reliable), 1, 1, len(topics), 1, 0, 1)
-    messages = [Message(1, 2 * reliable, 0, 0, each, b"") for each in topics]
-    return DeliveryEvent(origin, 1, messages, rebuild=False, header=header)
+from tests.broker.node.deliveries import event
 
 
 def test_delivery_releases_only_deferred_events_of_its_stream_or_its_origins_latest_values():

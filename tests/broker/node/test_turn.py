@@ -27,7 +27,7 @@ from flockmq_broker.node.turn_schedule import TURNS_MIN, TurnSchedule
 from flockmq_broker.server.limits import LINK_AHEAD_BYTES
 from flockmq_broker.server.links.fault_switch import FaultSwitch
 from flockmq_broker.server.links.manager import Links
-from tests.broker.node.test_tick import event
+from tests.broker.node.deliveries import event
 from tests.broker.node.virtual import run
 
 pytestmark = pytest.mark.interpreted

@@ -65,17 +65,15 @@ class Calls:
         if service == "infer":
             self.handler = handler
 
-    async def call(
-        self, to, service, payload, *, deadline_ms, binary, grace_s, repeatable, reroute
-    ):
-        if not 1 <= deadline_ms <= 600_000:
+    async def call(self, to, service, payload, *, timeout, binary, grace_s, repeatable, reroute):
+        if not 0.001 <= timeout <= 600:
             raise ValueError("the deadline is outside its limits")
         self.asked.append((to, payload))
         assert grace_s == 0, "a request waits no longer than its deadline"
         assert repeatable, "a neighbour gets it straight over the link"
         self.rerouted.append(reroute)
         if to in self.silent:
-            self.clock.now_s += deadline_ms / 1000
+            self.clock.now_s += timeout
             raise CallTimeout(to, service, "no answer")
         if isinstance(self.answer, Exception):
             raise self.answer

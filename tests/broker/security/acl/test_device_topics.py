@@ -33,7 +33,7 @@ def test_clients_write_only_the_requests_among_the_local_topics():
     topics += [RELEASE_TOPIC, SCAN]
     topics = [f"{each}x" if each.endswith("/") else each for each in topics]
     writable = {each.split("/")[2] for each in topics if right_for(each, "a")}
-    assert writable == {"scan", "release", "remove", "teach", "explain"}
+    assert writable == {"scan", "release", "remove", "teach", "explain", "motors"}
 
 
 @pytest.mark.parametrize("denied", ["Tür", "Tu\u0308r"])

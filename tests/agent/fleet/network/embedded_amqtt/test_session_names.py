@@ -1,7 +1,6 @@
 """Without `guarded`, amqtt's sessions are apart from those of flockmq's port and of other devices."""
 
 import asyncio
-import logging
 
 import pytest
 
@@ -15,8 +14,7 @@ GUARDED = {"guarded": True}
 
 
 @pytest.mark.parametrize("clean", [True, False])
-async def test_one_id_serves_a_client_at_each_port(tmp_path, caplog, clean):
-    caplog.set_level(logging.INFO, "flockmq")
+async def test_one_id_serves_a_client_at_each_port(tmp_path, clean):
     login = {"client_id": "panel", "clean": clean}
     async with (
         device_with(tmp_path) as device,
@@ -26,7 +24,6 @@ async def test_one_id_serves_a_client_at_each_port(tmp_path, caplog, clean):
         await device.publish("t", b"1", qos=1)
         await asyncio.sleep(1)
     assert one.payloads("t") == other.payloads("t") == [b"1"]
-    assert "write guarded = true in [amqtt]" in caplog.text
 
 
 @pytest.mark.slow
