@@ -38,7 +38,7 @@ class Rovers:
             yield ports
 
     def order(self, release, verb, ports):
-        """Send an order. No agent confirms a stop, so the exit status says nothing."""
+        """Send an order. Without agents, the exit status says nothing."""
         program, env = self._releases[release].values()
         options = "-p", str(ports[1]), "--identity", f"identity-{release}", "--within", "1"
         done = subprocess.run(

@@ -162,6 +162,8 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     unnamed one. Its scans and readings then do not satisfy `requires`."""
     stop: Annotated[str, Meta(max_length=16)] = ""
     """The state of the operator's stop, such as `STOP_ON`; empty unless the device is a robot."""
+    awaits_first_agent: bool = False
+    """With `STOP_UNHEARD`: whether this is a new rover to which no program has connected, so that nothing drives it."""
     stop_reasons: Annotated[dict[Short, Text], Meta(max_length=STOP_REASONS_MAX)] = msgspec.field(
         default_factory=dict
     )

@@ -65,6 +65,7 @@ class StopSignalPart(Part):
             config_files(has_swarm_folder=bool(config.swarm)),
         )
         self._is_robot = config.is_robot
+        self._is_new_rover = context.node.joining and not config.command
         self._noun = "rover" if config.swarm else "robot"
         self._permit = Permit("", drives_alone=config.drive_alone)
         self._watch = (
@@ -97,7 +98,13 @@ class StopSignalPart(Part):
         if not self._is_robot:
             return resources
         stop, reasons = self._announced = self._state()
-        return msgspec.structs.replace(resources, stop=stop, stop_reasons=reasons)
+        is_unused = self._is_new_rover and not self._local_device.node.has_had_program()
+        return msgspec.structs.replace(
+            resources,
+            stop=stop,
+            stop_reasons=reasons,
+            awaits_first_agent=is_unused and stop == STOP_UNHEARD,
+        )
 
     def problems(self) -> Iterator[ProblemFinding]:
         if self._permit.operators == STOPPED:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq_broker.mesh.tables.departures import PROGRAM_PREFIX
 from flockmq_broker.server.links.link import claimed_device
+from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
@@ -57,6 +59,13 @@ def list_clients(sessions: Iterable[Session]) -> list[ClientRow]:
 def count_connected(sessions: Iterable[Session]) -> int:
     """Return the number of connected clients."""
     return sum(session.output is not None for session in _clients(sessions))
+
+
+def is_program(client_id: str) -> bool:
+    """Return whether a client is a user's program, and neither another device nor a command of flockmq."""
+    if (device := claimed_device(client_id)) is not None:
+        return device.startswith(PROGRAM_PREFIX)
+    return not client_id.startswith(COMMANDS_PREFIX)
 
 
 def writers_of(sessions: Iterable[Session], topic: str) -> list[str]:

@@ -237,6 +237,21 @@ async def test_rover_is_stopped_only_once_its_agent_says_so(folder):
 
 
 @pytest.mark.slow
+async def test_only_a_rover_that_has_never_had_an_agent_needs_no_answer(folder):
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        done = await operate(r1, "stop")
+        assert done.code == 0 and "no agent has ever run on r1" in done.out
+        assert "stopped:" not in done.out
+        async with aiomqtt.Client("127.0.0.1", r1.port):
+            pass
+        await order(r1, "null")
+        assert (await operate(r1, "stop", within_s=1)).code
+        await fleet.restart("r1")
+        assert (await operate(fleet.device("r1"), "stop", within_s=1)).code
+
+
+@pytest.mark.slow
 async def test_robot_with_a_command_is_stopped_once_its_machine_reports_the_pause():
     state = {"topic": "agv/state", "field": "paused"}
     pause = {"topic": "agv/do", "at": 0, "until": 0.3, "on": "pause", "off": "go", "state": state}

@@ -31,6 +31,7 @@ from flockmq_broker.mqtt.properties import MESSAGE_EXPIRY, encode_variable
 from flockmq_broker.security.identity.member import Holder
 from flockmq_broker.server.admission.topic_access import TopicAccess
 from flockmq_broker.server.clients.amqtt_interface import TopicBridgeHooks
+from flockmq_broker.server.clients.client_list import is_program
 from flockmq_broker.server.clients.queues.message_queue import OVERHEAD_BYTES
 from flockmq_broker.server.clients.queues.queued_message import (
     HAS_PROPERTIES,
@@ -152,6 +153,8 @@ class Router:
         self.sys_topics: SysTopics = SysTopics(self)
         self.duplicate_ids = DuplicateIdDetector(self.counters)
         self.connected = self.connected_max = 0  # connected sessions: current and peak
+        self.has_had_program = False
+        """Whether any client but devices and flockmq's commands has connected since the start."""
         self.slices = TimeSlices(TURN_SLICE_S, ingress.has_neighbours)  # shared by all clients
         self.backlogs = Backlogs(self.log, ingress, self.trie.match, self.flush_session)
         self.writes: WriteScheduler = WriteScheduler(
@@ -528,6 +531,7 @@ class Router:
         self.shared_subscriptions.client_connected(session)
         self.connected += 1
         self.connected_max = max(self.connected, self.connected_max)
+        self.has_had_program |= is_program(client_id)
         if session.replaying:  # the replay of retained messages was interrupted by a restart
             for topic_filter, granted in session.subscriptions.items():
                 if not topic_filter.startswith(PREFIX):
