@@ -18,6 +18,7 @@ from flockmq_agent.inference.models.packing.builder import load
 from tests.agent.inference.models.follow import DENSE, OTHER, good
 from tests.agent.world.floor_messages import layout, pose, scan, thing
 from tests.agent.world.world_inputs import SITE, WALL_MS
+from tests.support.paths import ROOT
 from tests.support.program import assert_one_line, run_cli
 from tests.support.waiting import until
 
@@ -130,6 +131,16 @@ def test_robot_among_moving_objects_runs_once_for_each_pose(desk, period_ms):
     desk.record(*messages)
     runs_ms = [round(each["at_s"] * 1e3) for each in desk.runs()]
     assert [each for each in runs_ms if each >= period_ms] == list(times_ms[1:])
+
+
+def test_version_of_a_swarm_is_found_through_a_device_toml(desk):
+    swarm = ROOT / "deploy" / "swarm"
+    (desk.folder / "device.toml").write_text(f'device = "r1"\nswarm = "{swarm}"')
+    desk.record(
+        (0, "flock/v1/swarm/sensor/r1/pose", '{"x_m": 1, "y_m": 0, "heading_rad": 0}'),
+    )
+    result = run_cli("model", "try", "drive-2", "recording", cwd=desk.folder)
+    assert "gives no result: inputs." in result.err, "the version was not packed and run"
 
 
 @pytest.mark.slow

@@ -61,10 +61,8 @@ class TrialSettings:
         path = expanded(name)
         if os.path.isdir(path):  # noqa: PTH112 - Path.is_dir raises some errors
             return False
-        if isinstance(self._source, SwarmFolder):
-            with suppress(ConfigError):
-                self._source.models().find(name)
-                return False
+        if self._folder_with(name):
+            return False
         if ".jsonl" in path.suffixes:  # also if it is missing or damaged, so that the error fits
             return True
         if not os.path.isfile(path):  # noqa: PTH113 - Path.is_file raises some errors
@@ -83,11 +81,25 @@ class TrialSettings:
         with temporary_folder() as directory:
             yield [self._package(name, directory / str(at)) for at, name in enumerate(names)]
 
+    def _folder_with(self, name: str) -> SwarmFolder | None:
+        """Return the swarm's folder, or the one that the device.toml refers to, if it has this version."""
+        source = self._source
+        with suppress(ConfigError):
+            if not isinstance(source, SwarmFolder):
+                if not source.swarm:
+                    return None
+                source = SwarmFolder(source.swarm)
+            source.models().find(name)
+            return source
+        return None
+
     def _package(self, name: str, scratch: Path) -> tuple[str, Package]:
-        if not isinstance(self._source, SwarmFolder) or Path(name).is_dir():
+        source = self._source
+        folder = source if isinstance(source, SwarmFolder) else self._folder_with(name)
+        if folder is None or Path(name).is_dir():
             package = find_package(name)
             return str(package.folder), package
-        models = self._source.models()
+        models = folder.models()
         version = models.find(name)
         with redirect_stdout(StringIO()) as description:
             pack_version(models, version, scratch)
