@@ -15,13 +15,16 @@ from flockmq.testing.waiting import DEADLINE_S, until
 from flockmq_agent.apps.demo.fleet.operated_fleet import run_flockmq
 from flockmq_agent.apps.demo.ports import HOST
 from flockmq_agent.apps.demo.process import write_line
-from flockmq_agent.apps.swarm.agents import AgentExitedError, AgentProcess
+from flockmq_agent.apps.swarm.agents import AgentExitedError, AgentProcess, run_simulator
 from flockmq_agent.apps.swarm.folder import SwarmFolder
 from flockmq_agent.apps.swarm.pretending import pretending
+from flockmq_agent.apps.swarm.shared_simulator import SharedSimulator
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.operating_system import require_linux
 from flockmq_agent.core.config.device_config import BrokerConfig
+from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_broker.api.errors import FlockmqError
+from flockmq_broker.api.runtime import cancel_and_wait, start_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,7 +42,8 @@ class LocalSwarm(LocalFleet):
     Each device is configured by `rover.toml`, without its dashboard and logins. Its `agent.py` runs in a process of its
     own, whose output is printed, and is stopped and restarted together with the device. An agent that crashes fails the
     test. The rovers have no model until `publish_model` is called. While the swarm runs, `FLOCKMQ_PRETEND` is 1 in the
-    environment, so that motors are simulated and cameras play their videos.
+    environment, so that motors are simulated and cameras play their videos. If the folder has a
+    `shared_simulator.py`, it runs from the start to the end, whichever rovers are killed or cut off.
 
     Args:
         folder: The folder, as `flockmq swarm new` creates it.
@@ -56,7 +60,8 @@ class LocalSwarm(LocalFleet):
         rovers = self._swarm.rovers(devices)
         with pretending:
             self._configs = {rover: self._swarm.config(rover) for rover in rovers}
-        self._environment = contextlib.ExitStack()
+        self._environment = contextlib.AsyncExitStack()
+        self._simulator = SharedSimulator(self._swarm.path)
         config = self._configs[self.names[0]]
         self._models = self._swarm.models()
         self._published: set[str] = set()
@@ -75,6 +80,9 @@ class LocalSwarm(LocalFleet):
             return
         self._environment.enter_context(pretending)
         await super().start()
+        if self._simulator.exists:
+            simulating = start_task(self._run_simulator(), "the shared simulator")
+            self._environment.push_async_callback(cancel_and_wait, simulating)
         for warning in self._models.misnamed():
             write_line(f"Warning: {warning}")
         for rover, config in self._configs.items():
@@ -88,7 +96,7 @@ class LocalSwarm(LocalFleet):
 
     async def stop(self) -> None:
         """End the agents and devices, and delete their state. Raises the error of an agent that has crashed."""
-        with self._environment:
+        async with self._environment:
             await super().stop()
 
     async def publish_model(self, version: str | int) -> None:
@@ -179,9 +187,16 @@ class LocalSwarm(LocalFleet):
                 write_line(f"Warning: {warning}")
         self._published.add(version.model)
 
+    async def _run_simulator(self) -> None:
+        with temporary_folder() as directory:
+            ending = await run_simulator(self._simulator, directory, _show)
+        self._failure = self._failure or AgentExitedError(ending.sentence)
+
     async def _run_agent(self, rover: str, device: Device) -> None:
         directory = self._state(rover).parent
-        process = AgentProcess(self._agent, rover, device.port, directory, _show)
+        process = AgentProcess(
+            self._agent, rover, device.port, directory, _show, self._simulator.environment
+        )
         try:
             ending = await process.wait()
         finally:

@@ -1,4 +1,7 @@
-"""The rovers' agents: a process of `agent.py` for each, which runs in the swarm's folder as it does on a board."""
+"""The rovers' agents: a process of `agent.py` for each, which runs in the swarm's folder as it does on a board.
+
+The folder's shared simulator, if it has one, runs in the same way, and restarts together with the agents.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,7 @@ import signal
 import subprocess
 import sys
 import time
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import aiomqtt
@@ -18,6 +22,7 @@ from flockmq_agent.apps.demo.clients import connected
 from flockmq_agent.apps.demo.process import run_until_one_ends
 from flockmq_agent.apps.demo.steps import CHECK_S
 from flockmq_agent.apps.swarm.run_until_eof import BROKEN
+from flockmq_agent.apps.swarm.shared_simulator import NAME, SCRIPT, SharedSimulator
 from flockmq_agent.contract.local_topics import AGENTS_TOPIC
 from flockmq_broker.api.errors import FlockmqError
 from flockmq_broker.api.runtime import time_limit
@@ -75,12 +80,20 @@ class AgentProcess:
         port: The device's MQTT port, which is the program's second argument.
         directory: The folder in which each rover's agent gets a folder for temporary files.
         show: Receives the rover's name and each line of output.
+        environment: Additional environment variables.
     """
 
     def __init__(
-        self, script: Path, rover: str, port: int, directory: Path, show: Callable[[str, str], None]
+        self,
+        script: Path,
+        rover: str,
+        port: int,
+        directory: Path,
+        show: Callable[[str, str], None],
+        environment: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
         self._rover = rover
+        self._title = script.name if script.name == SCRIPT else f"the agent of {rover}"
         self._show = show
         self._unfinished_line = b""
         self._last_line = self._why_broken = ""
@@ -101,7 +114,7 @@ class AgentProcess:
                 stderr=subprocess.STDOUT,
                 bufsize=0,
                 cwd=script.parent,
-                env=os.environ | {"TMPDIR": str(temporary)},
+                env={**os.environ, **environment, "TMPDIR": str(temporary)},
                 start_new_session=True,
             )
         assert self._process.stdout is not None
@@ -116,7 +129,7 @@ class AgentProcess:
         status = self._process.returncode
         how = f"status {status}" if status >= 0 else f"signal {-status}"
         last_words = f": {self._last_line}" if status > 0 and self._last_line else ""
-        sentence = self._why_broken or f"the agent of {self._rover} exited with {how}{last_words}"
+        sentence = self._why_broken or f"{self._title} exited with {how}{last_words}"
         return AgentExit(status, sentence, bool(self._why_broken))
 
     async def stop(self) -> None:
@@ -170,6 +183,19 @@ class AgentProcess:
         return has_ended
 
 
+async def run_simulator(
+    simulator: SharedSimulator, directory: Path, show: Callable[[str, str], None]
+) -> AgentExit:
+    """Run a shared simulator until it ends or the caller is cancelled."""
+    process = AgentProcess(
+        simulator.script, NAME, simulator.port, directory, show, simulator.environment
+    )
+    try:
+        return await process.wait()
+    finally:
+        await process.stop()
+
+
 class Agents:
     """The processes of all agents. One that ends starts again after AWAY_S, unless it is broken.
 
@@ -194,6 +220,7 @@ class Agents:
         self._ports = ports
         self._show = show
         self._on_exit = on_exit
+        self._simulator = SharedSimulator(script.parent)
         self._processes: dict[str, AgentProcess] = {}
         self._may_start = {rover: asyncio.Lock() for rover in ports}
         self._must_restart = asyncio.Event()
@@ -202,7 +229,9 @@ class Agents:
         """Run the agents until cancelled, and then stop them."""
         while True:
             self._must_restart.clear()
-            await run_until_one_ends(self._prepare_restart(), *map(self._keep_running, self._ports))
+            await run_until_one_ends(
+                self._prepare_restart(), self._simulate(), *map(self._keep_running, self._ports)
+            )
             await asyncio.gather(*map(self._announce_restart, self._ports))
 
     def restart(self) -> None:
@@ -243,11 +272,23 @@ class Agents:
         await self._must_restart.wait()
         await asyncio.gather(*map(self._announce_restart, self._ports))
 
+    async def _simulate(self) -> None:
+        """Run the shared simulator. If it ends, its state is lost, so it starts again only together with the agents."""
+        if self._simulator.exists:
+            ending = await run_simulator(self._simulator, self._directory, self._show)
+            self._on_exit(ending._replace(is_broken=True))
+        await self._must_restart.wait()
+
     async def _keep_running(self, rover: str) -> None:
         while True:
             async with self._may_start[rover]:
                 process = self._processes[rover] = AgentProcess(
-                    self._script, rover, self._ports[rover].amqtt, self._directory, self._show
+                    self._script,
+                    rover,
+                    self._ports[rover].amqtt,
+                    self._directory,
+                    self._show,
+                    self._simulator.environment,
                 )
             try:
                 ending = await process.wait()

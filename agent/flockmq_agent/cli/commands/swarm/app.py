@@ -76,7 +76,8 @@ def run(
     """Run a swarm folder on this machine until you press Ctrl-C.
 
     Each device and each agent runs as a separate process. Every run starts with empty state and the lowest version of
-    each model. FLOCKMQ_PRETEND is set to 1, so motors are simulated and cameras play their video files.
+    each model. FLOCKMQ_PRETEND is set to 1, so motors are simulated and cameras play their video files. If the
+    folder has a shared_simulator.py, it runs once for all rovers.
 
     The agents restart when a Python file changes. The devices restart when rover.toml or a file that it refers to
     changes, and they keep their state. They listen only on 127.0.0.1, and ignore the neighbours, discovery, hubs and
