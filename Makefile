@@ -18,7 +18,7 @@ PARALLEL := -n $(shell expr 2 \* $(CPUS) + 1) --dist worksteal
 # Lints the page's JavaScript. npx fetches it once, into its own cache.
 BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.11
 HERE := not docker and not tflite_runtime
-BENCHMARKS := swarm rovers pilot heal rules loop robot radio placement sites backbone mosquitto clients broker mqtt5 chain amqtt \
+BENCHMARKS := swarm team rovers pilot heal rules loop robot radio placement sites backbone mosquitto clients broker mqtt5 chain amqtt \
   tags durability memory cameras warehouse board shift infer models results together learn walkers lenses attacks writers \
   path reading names detectors export
 # The README quotes these, so they run three times.

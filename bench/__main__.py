@@ -38,6 +38,7 @@ NAMES: Final = (
     "mqtt5",
     "amqtt",
     "swarm",
+    "team",
     "rovers",
     "tags",
     "attacks",
@@ -68,7 +69,7 @@ SPECIAL_OPTIONS: Final = {
     "data": (*REPLAYS, "shift"),
     "out": ("floor", "warehouse"),
     "seed": ("floor", "shift"),
-    "seconds": ("shift", "warehouse", "board", "rovers"),
+    "seconds": ("shift", "warehouse", "board", "rovers", "team"),
 }
 """By option: the benchmarks that take it."""
 SUITES_OF_MOSQUITTO: Final = ("clients", "broker", "mqtt5")
@@ -130,7 +131,7 @@ def main() -> int:
     parser.add_argument(
         "--seconds",
         type=float,
-        help="for shift, warehouse, board and rovers: the length of each row",
+        help="for shift, warehouse, board, rovers and team: the length of each row",
     )
     comparing = parser.add_argument_group("comparison with another checkout")
     comparing.add_argument(

@@ -1,7 +1,7 @@
 """The targets of the benchmarks.
 
-Those of `radio`, `warehouse`, `board`, `swarm`, `rovers`, `amqtt` and `detectors`, and the times of `models`, are
-goals. All others guard a property against regressions: nothing is lost, a cost is bounded, or one load does not
+Those of `radio`, `warehouse`, `board`, `swarm`, `team`, `rovers`, `amqtt` and `detectors`, and the times of `models`,
+are goals. All others guard a property against regressions: nothing is lost, a cost is bounded, or one load does not
 disturb another. A benchmark prints each target beside its figure.
 Plain speed is guarded only as a ratio to a peer. `--against` shows whether a change has cost any.
 """
@@ -58,6 +58,12 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "p50_vs_hand_written": RatioTarget(
             "sighting to command: median over that of the faster hand-written program", 2.2
         ),
+    },
+    "team": {
+        "samples_vs_perfect": RatioTarget(
+            "samples a minute, over those with perfect sharing", 0.95, at_least=True
+        ),
+        "lossy_samples_vs_perfect": RatioTarget("the same at 10 % packet loss", 0.9, at_least=True),
     },
     "swarm": {
         "p50_ms": RatioTarget(

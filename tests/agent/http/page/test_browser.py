@@ -15,6 +15,7 @@ import pytest
 
 from flockmq_agent.apps.demo.ports import HTTP_PORT_OFFSET, TLS_PORT_OFFSET
 from flockmq_agent.optional.junctions.demo.plan import DEVICES, KILLED, LINKS
+from tests.agent.apps.swarm.live import own_swarm
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.program import OWN_CPU_SHARE, poll_until, started
@@ -171,6 +172,18 @@ def test_swarm_has_its_three_rocks_under_their_ids(swarm, page):
     page.locator("#inputs").scroll_into_view_if_needed()
     page.locator("#inputs table", has_text="rock_m").get_by_role("cell").wait_for()
     assert (PICTURES / "swarm.png").stat().st_size <= PICTURE_BYTES_MAX
+
+
+@pytest.mark.demo
+def test_team_has_its_claims_on_the_map(tmp_path, page):
+    page.set_viewport_size({"width": 1200, "height": 900})
+    with own_swarm(shutil.copytree(ROOT / "deploy" / "team", tmp_path / "team")) as team:
+        page.goto(re.search(r"dashboard at (\S+)", team.read("has collected"))[1])
+        page.locator("#map .claims li").nth(3).wait_for()
+        if os.environ.get("README_PICTURE"):
+            page.locator("#map").screenshot(path=PICTURES / "team.png")
+        page.goto("about:blank")
+    assert (PICTURES / "team.png").stat().st_size <= PICTURE_BYTES_MAX
 
 
 def test_ages_count_on_while_no_answer_comes(run, tmp_path):

@@ -1,0 +1,1 @@
+"""The rovers of `deploy/team` on flockmq, and the same rovers written by hand."""

@@ -1,0 +1,105 @@
+"""docs/guide/team.md is followed as written, and its result is the team in deploy/team."""
+
+import ast
+import json
+import os
+import re
+import runpy
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import onnx
+import pytest
+
+from flockmq.testing import LocalSwarm
+from flockmq_broker.api.errors import FlockmqError
+from tests.agent.apps.swarm.live import own_swarm
+from tests.project.docs.pages import blocks, commands, edit
+from tests.support.paths import ROOT
+from tests.support.waiting import DEADLINE_S
+
+FOLDER = ROOT / "deploy" / "team"
+PAGE = "docs/guide/team.md"
+(SETTINGS,) = (each.text for each in blocks(PAGE, "Give the model its neighbours"))
+(FUNCTIONS,) = (each.text for each in blocks(PAGE, "Claim a sample"))
+
+
+def shell(line, folder):
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    return subprocess.run(
+        ["sh", "-c", line], cwd=folder, env=os.environ | {"PATH": path}, capture_output=True, text=True, check=False
+    )  # fmt: skip
+
+
+@pytest.fixture
+def my_team(tmp_path):
+    """The folder that the page builds."""
+    (tmp_path / "deploy").symlink_to(FOLDER.parent)
+    for line in commands(PAGE, "Start from the template"):
+        if not line.startswith("pip "):
+            result = shell(line, tmp_path)
+            assert result.returncode == 0, result.stderr
+    folder = tmp_path / "my-team"
+    settings, agent = folder / "rover.toml", folder / "agent.py"
+    settings.write_text(settings.read_text().partition("[floor]")[0] + SETTINGS)
+    source = agent.read_text()
+    old = {
+        getattr(each, "name", ""): ast.get_source_segment(source, each)
+        for each in ast.parse(source).body
+    }
+    for name, new in {"step": FUNCTIONS, "report_rocks": "", "follow_model": ""}.items():
+        edit(agent, old[name], new)
+    edit(agent, "STEP_S = 0.5", "STEP_S = 0.1")
+    edit(agent, "report_rocks", "report_samples")
+    return folder
+
+
+def test_page_quotes_the_finished_folder():
+    assert (FOLDER / "rover.toml").read_text().endswith(SETTINGS)
+    for part in FUNCTIONS.split("\n\n\n"):
+        assert part in (FOLDER / "agent.py").read_text()
+
+
+def test_model_is_the_one_that_its_script_makes():
+    made = runpy.run_path(FOLDER / "make_model.py")["make"]()
+    assert made.graph == onnx.load(FOLDER / "drive-1.onnx").graph
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_team_of_the_page_survives_a_killed_rover_and_a_split(my_team):
+    (line,) = commands(PAGE, "Test it")
+    printed = shell(line, my_team.parent).stdout
+    assert "1 passed" in printed, printed
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.skipif(shutil.which("mosquitto_sub") is None, reason="no mosquitto-clients")
+def test_team_of_the_page_runs_in_one_field(my_team):
+    run, *subscriptions = commands(PAGE, "Run it")
+    assert run == f"flockmq swarm run {my_team.name}"
+    with own_swarm(my_team) as swarm:
+        printed = swarm.read(*(f"simulator | r{number} has collected" for number in range(1, 6)))
+        inputs, result = (
+            json.loads(subprocess.check_output(shlex.split(line.replace("1901", str(swarm.port))), timeout=DEADLINE_S))
+            for line in subscriptions
+        )  # fmt: skip
+    samples = re.findall(r"has collected (\w+)", printed)
+    assert len(samples) == len(set(samples))
+    assert inputs["inputs"]["samples"]["columns"] == ["x", "y", "mine", "present"]
+    assert len(result["rows"]["samples"]) == 3
+
+
+@pytest.mark.slow
+async def test_simulator_that_crashes_fails_the_test_with_its_error(tmp_path):
+    folder = shutil.copytree(FOLDER, tmp_path / "team")
+    (folder / "shared_simulator.py").write_text("raise ValueError('no field')")
+    with pytest.raises(
+        FlockmqError, match=r"shared_simulator\.py exited with status 1: ValueError: no field"
+    ):
+        async with LocalSwarm(folder, devices=1) as swarm:
+            await swarm.wait_for("r1", "never")
