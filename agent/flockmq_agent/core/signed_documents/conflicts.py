@@ -18,7 +18,7 @@ from flockmq_agent.core.signed_documents.lost_documents import LostDocuments, is
 from flockmq_agent.core.signed_documents.restorer import random_pause_s
 from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_broker.api.errors import Refused, SecretUnusable
-from flockmq_broker.api.runtime import get_logger, start_task
+from flockmq_broker.api.runtime import get_logger, start_task, store_newest
 from flockmq_broker.api.security import ManifestSignatureError
 from flockmq_broker.api.topics import classify, parse, superseded_topic
 
@@ -103,9 +103,7 @@ class ConflictTracker:
             return
         name = f"{device}/{ids['name']}" if device else ids["name"]
         if name in self._history.past():
-            self._announced[sha256(payload).hexdigest()] = None
-            while len(self._announced) > TASKS_MAX:
-                del self._announced[next(iter(self._announced))]
+            store_newest(self._announced, sha256(payload).hexdigest(), None, TASKS_MAX)
             self._spawn(self.learn(name, payload))
 
     async def learn(self, name: str, payload: bytes) -> None:

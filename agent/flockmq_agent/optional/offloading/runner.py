@@ -35,6 +35,7 @@ from flockmq_agent.optional.offloading.wire.tensors import (
 )
 from flockmq_broker.api.errors import CallError, CallFailed, CallTimeout, Refused
 from flockmq_broker.api.node import UNICAST_LIFETIME_MAX_MS
+from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -527,9 +528,9 @@ class JobRunner:
             result = await self.run(job)
         except JobRefusedError as refusal:
             return join(refusal.answer(served.waiting))
-        if call.sender not in self.helped and len(self.helped) >= REMOTE_WORKERS_MAX:
-            self.helped.pop(next(iter(self.helped)))
-        self.helped[call.sender] = self.helped.get(call.sender, 0) + 1
+        store_newest(
+            self.helped, call.sender, self.helped.get(call.sender, 0) + 1, REMOTE_WORKERS_MAX
+        )
         answer = InferenceAnswer(result.packed.form, result.steps, result.kind, served.waiting)
         return join(answer, result.packed.data)
 

@@ -10,7 +10,6 @@ docs/reference/robot-topics.md has all fields.
 from __future__ import annotations
 
 import asyncio
-import codecs
 import json
 import time
 from typing import TYPE_CHECKING, Any, Final
@@ -198,7 +197,7 @@ def _decoded(payload: bytes) -> dict[str, Any]:
         raise PlacementError(f"it has {len(payload)} bytes; send at most {SCAN_BYTES_MAX}")
     try:
         # Python's own parser reads NaN, which Python programs write, so that the message can name the entry.
-        scan = json.loads(payload.removeprefix(codecs.BOM_UTF8))
+        scan = json.loads(payload)
     except (ValueError, RecursionError) as error:
         raise PlacementError(f"it is not JSON ({error}); send {EXAMPLE}") from None
     return scan if isinstance(scan, dict) else {"objects": scan}

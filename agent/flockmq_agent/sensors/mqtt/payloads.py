@@ -13,7 +13,6 @@ from __future__ import annotations
 import json
 import math
 import re
-from codecs import BOM_UTF8
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -164,9 +163,8 @@ def parsed(
             f"it has {len(payload):,} bytes, and the limit for a reading is {bytes_max:,}; choose another topic"
         )
     try:
-        text = (
-            payload.removeprefix(BOM_UTF8).decode().strip(" \t\r\n\0")
-        )  # some boards send C's terminating zero
+        # Some boards send C's terminating zero.
+        text = payload.decode("utf-8-sig").strip(" \t\r\n\0")
     except UnicodeDecodeError:
         raise ForeignPayloadError(
             "it is not UTF-8 text; send it in that encoding, or choose another topic"

@@ -3,7 +3,6 @@
 The methods of `Device` and `Fleet` write the same messages as MQTT clients, so there is one set of rules.
 """
 
-from codecs import BOM_UTF8
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, SupportsFloat
@@ -55,7 +54,7 @@ def read_operation(
     try:
         if len(payload) > OPERATION_BYTES_MAX:
             raise ValueError(f"it has more than {OPERATION_BYTES_MAX} bytes")  # noqa: TRY301 - one message for all reasons
-        value = _read_payload(form, payload.removeprefix(BOM_UTF8).decode().strip())
+        value = _read_payload(form, payload.decode("utf-8-sig").strip())
     except OperationRefused:
         raise
     except ValueError as error:

@@ -22,6 +22,7 @@ from hashlib import blake2b
 from itertools import chain
 from typing import NamedTuple
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.base.token_bucket import TokenBuckets
@@ -175,10 +176,7 @@ class PasswordLogins:
         return False if self._wrong.get(digest) == stored else None
 
     def _remember(self, digest: bytes, stored: str, *, right: bool) -> None:
-        cache = self._right if right else self._wrong
-        cache[digest] = stored
-        if len(cache) > _CACHE_MAX:
-            del cache[next(iter(cache))]
+        store_newest(self._right if right else self._wrong, digest, stored, _CACHE_MAX)
 
     def refuse_anonymous(self, address: str) -> ClientRefusedError:
         """Count a client that lacks a required user name, and return the exception to raise."""

@@ -42,6 +42,7 @@ from flockmq_agent.optional.cameras.sight.thumbnail import (
     tiles_of,
     unmasked,
 )
+from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -195,6 +196,4 @@ class SightCheck:
         if self._settling is None or shift_of(view.edges, self._settling[0].edges * background):
             self._settling = view, now_ns
         elif now_ns - self._settling[1] >= SETTLING_NS:
-            views[self._calibration] = KnownView(view, view)
-            if len(views) > CALIBRATIONS_MAX:
-                del views[next(iter(views))]
+            store_newest(views, self._calibration, KnownView(view, view), CALIBRATIONS_MAX)

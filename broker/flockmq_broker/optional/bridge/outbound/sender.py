@@ -27,6 +27,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
+from flockmq_broker.base.bounded_dicts import store_newest
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mesh.clocks.clock import wall_ms_of
@@ -695,10 +696,9 @@ class OutwardForwarder:
         lifetime_ms = expiry_ms(message.properties)
         if not lifetime_ms or not message.payload:
             return
-        if len(self._expiring) >= EXPIRING_MAX:
-            del self._expiring[next(iter(self._expiring))]
         expires_ms = (message.published_ns // MS or _now_ms()) + lifetime_ms
-        self._expiring[message.topic] = _Expiring(message.clock, expires_ms, hash(message.payload))
+        expiring = _Expiring(message.clock, expires_ms, hash(message.payload))
+        store_newest(self._expiring, message.topic, expiring, EXPIRING_MAX)
 
     def _expired_topics(self, now_ms: int) -> list[str]:
         """Return the topics whose values had expired at this time and may still be at the broker."""
