@@ -337,26 +337,6 @@ async def test_large_messages_pass_a_hub_that_accepts_only_small_packets(tmp_pat
 
 
 @pytest.mark.slow
-async def test_device_links_to_an_earlier_version_that_reads_the_key_file_differently(tmp_path):
-    old = b"\xef\xbb\xbf" + KEY
-
-    async with faulty_hub() as hub, contextlib.AsyncExitStack() as stack:
-        address = BrokerAddress("127.0.0.1", hub.port)
-        nodes = []
-        for name, place in (
-            ("a", HubAt(address, KEY, old_key=old)),
-            ("b", HubAt(address, KEY, old_key=old)),
-            ("c", HubAt(address, old)),
-        ):
-            nodes.append(await start(name, tmp_path, hubs=[place]))
-            stack.push_async_callback(nodes[-1].stop)
-            if name == "b":
-                await until(lambda: linked(*nodes), "a link with the key as it is read now")
-        a, b, c = nodes
-        await until(lambda: linked(a, c) and linked(b, c) and linked(a, b), "all links")
-
-
-@pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_mute_ends_although_a_hub_loses_the_first_word_of_it(tmp_path):
     async with faulty_hub() as hub, pair(tmp_path, hub) as (robot, remote):

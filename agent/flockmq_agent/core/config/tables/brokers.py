@@ -16,10 +16,8 @@ from msgspec import Meta
 
 from flockmq_agent.core.config.tables.types import ConfigTable, Id, RemotePort
 from flockmq_broker.api.runtime import (
-    SECRET_BYTES_MAX,
     parse_duration,
     read_passwords,
-    read_private,
     read_secret,
 )
 from flockmq_broker.api.security import RESERVED_SITE_NAMES
@@ -96,12 +94,10 @@ class HubConfig(ForeignBrokerConfig, frozen=True):
         """
         from flockmq_broker.api.node import HubAt
 
-        key = old_key = b""
+        key = b""
         if self.key_file is not None:
-            path, what = Path(self.key_file), "key of a hub"
-            key = read_secret(path, what, bytes_min=KEY_BYTES_MIN)
-            old_key = read_private(path, what, bytes_max=SECRET_BYTES_MAX).rstrip()
-        return HubAt(_address(self), key, self.peers, old_key if old_key != key else b"")
+            key = read_secret(Path(self.key_file), "key of a hub", bytes_min=KEY_BYTES_MIN)
+        return HubAt(_address(self), key, self.peers)
 
 
 class CrossingConfig(ConfigTable, frozen=True):

@@ -73,8 +73,6 @@ class HubAt(NamedTuple):
     """Shared by all peers and unknown to the hub; if empty, nothing proves who wrote a frame."""
     peers: tuple[str, ...] = ()
     """Ids of the peers; empty: devices that announce themselves."""
-    old_key: bytes = b""
-    """The key that earlier versions read from the same file, if it differs: with a byte-order mark, for example."""
 
 
 class HubPipe:
@@ -126,7 +124,6 @@ class Hub(Extension):
     def __init__(self, device: str, at: HubAt, owner: HubOwner, random: Random) -> None:
         self._device = device
         self._at = at
-        self._key = at.key
         self._address = at.address
         self._owner = owner
         self._random = random
@@ -285,7 +282,7 @@ class Hub(Extension):
         topic = packets.string_field(announcement_topic(device=self._device))
         while not client.closed.done():
             if client.unsent_bytes < UNSENT_HIGH_BYTES:
-                envelope = announcement(self._key, self._device)
+                envelope = announcement(self._at.key, self._device)
                 client.write(packets.publish_frames(topic, [envelope]))
             self._forget_absent_peers()
             self._choose_after(CHOOSE_S)
@@ -318,16 +315,12 @@ class Hub(Extension):
         sender = levels[-1]
         if sender == self._device:
             return
-        receiver = "" if len(levels) == 3 else self._device
-        old = self._at.old_key
-        if self._key != old != b"" and is_envelope(old, sender, receiver, payload):
-            self._use_old_key()
-        if not receiver:
+        if len(levels) == 3:
             self._on_announcement(sender, payload)
             return
         session = self._sessions.get(sender)
         if session is None:
-            if not is_envelope(self._key, sender, self._device, payload):
+            if not is_envelope(self._at.key, sender, self._device, payload):
                 self._refuse(sender, "of_strangers")
                 return
             if not (self._note_peer(sender) and self._make_session(sender)):
@@ -336,24 +329,8 @@ class Hub(Extension):
         is_wanted = self._owner.wants_link(sender)
         self._apply(session, session.receive(payload, time.monotonic_ns(), wanted=is_wanted))
 
-    def _use_old_key(self) -> None:
-        """Switch to the key as earlier versions read it, since a device with such a version is at the hub.
-
-        Peers that receive an envelope under that key switch as well.
-        """
-        logger.info(
-            "%s: a device at the hub %s runs an earlier version; using the key as that version reads it",
-            self._device,
-            self._lookup,
-        )
-        self._key = self._at.old_key
-        for peer, session in list(self._sessions.items()):
-            self.close_session(session)
-            self._counters.update(session.counters)
-            self._add_session(peer)
-
     def _on_announcement(self, peer: str, payload: bytes) -> None:
-        if not is_announcement(self._key, peer, payload):
+        if not is_announcement(self._at.key, peer, payload):
             self._refuse(peer, "refused")
             return
         is_new = peer not in self._peers
@@ -402,7 +379,7 @@ class Hub(Extension):
 
     def _add_session(self, peer: str) -> None:
         now_ns = time.monotonic_ns()
-        self._sessions[peer] = HubSession(self._device, peer, self._key, _draw_id, now_ns)
+        self._sessions[peer] = HubSession(self._device, peer, self._at.key, _draw_id, now_ns)
 
     def _remove_session(self, peer: str) -> None:
         self._counters.update(self._sessions.pop(peer).counters)
