@@ -13,7 +13,8 @@ from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.model_options import AS_DECLARED
 from flockmq_agent.inference.models.cases import Case, Expectation
-from flockmq_agent.inference.models.manifest import Detection, Draft
+from flockmq_agent.inference.models.manifest import Detection
+from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.packing.builder import check_sample
 from flockmq_agent.inference.models.rollout.trial import sample_features
 from flockmq_agent.world.views.fields import value_at
@@ -182,7 +183,6 @@ async def test_sixteen_bits_in_a_package_of_release_0_8_0_stay_integers(workbenc
         assert not await pi.publish(earlier)
         result = await pi.ask({"x": [400, 12_000, 0, 0]})
         assert result["outputs"]["y"] == [[17_182, 31_104, 16_384, 16_384]]
-        assert "runs on the integers of its quantised tensors: x, y" in pi.problems
 
         later, printed = workbench.pack(model)
         assert "y is quantised: results have real numbers from -1 to 1, not int16" in printed
@@ -193,16 +193,13 @@ async def test_sixteen_bits_in_a_package_of_release_0_8_0_stay_integers(workbenc
         assert not pi.problems
 
 
-def test_only_a_package_with_a_usage_is_unreadable_without_knowing_the_guard(workbench):
-    workbench.version(kinds.two_layers())
+def test_marker_in_a_stored_package_is_skipped(workbench):
     workbench.version(kinds.lstm())
-    plain, lstm = (
-        json.loads((workbench.folder / f"m-{n}/package.json").read_text())["draft"] for n in (1, 2)
-    )
-    assert "usage" not in plain
-    msgspec.convert(plain, Draft)
-    with pytest.raises(msgspec.ValidationError, match=r"needs flockmq 0\.8\.0"):
-        msgspec.convert(lstm, Draft)
+    folder = workbench.folder / "m-1"
+    draft, listed = read_package(folder).draft, json.loads((folder / "package.json").read_text())
+    listed["draft"]["variants"].insert(0, {"kind": "this version needs flockmq 0.8.0"})
+    (folder / "package.json").write_text(json.dumps(listed))
+    assert read_package(folder).draft == draft
 
 
 async def test_second_model_is_refused_with_the_limit(workbench):

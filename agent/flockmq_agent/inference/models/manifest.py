@@ -10,8 +10,8 @@ A version may have **cases** (`cases.py`), which devices run in their trial.
 A **single-tensor** model has one input and one output, of float32 or 8-bit values. For other models (several inputs or
 outputs, other number types, or text), `inputs` and `outputs` are empty, and `tensors` describes them.
 
-A version may declare its **options** (`engine/model_options.py`). The encoding of such a version begins its variants
-with `RELEASE_MARKER`, as in stored packages and signed manifests.
+A version may declare its **options** (`engine/model_options.py`). In packages and signed manifests up to release
+0.15.0, the variants of such a version begin with `RELEASE_MARKER`, which a reader skips.
 
 Contradictions are refused: two variants of a kind, a sample whose input does not fit the model, a delta for a file that
 no variant has, or a stage whose input differs from the preceding stage's output. Every field has a limit, so a reader
@@ -632,14 +632,6 @@ def _values(tensors: Sequence[Tensor | TensorForm]) -> int:
 _read: Final = msgspec.json.Decoder(Manifest).decode
 
 
-def with_release_marker(draft: Draft) -> Any:
-    """Return a version for encoding, with `RELEASE_MARKER` if it declares options."""
-    if not draft.declared:
-        return draft
-    fields = msgspec.to_builtins(draft)
-    return fields | {"variants": [RELEASE_MARKER, *fields["variants"]]}
-
-
 def without_release_marker(data: bytes) -> bytes:
     """Return the JSON of a version without `RELEASE_MARKER`. Raises ValueError."""
     if RELEASE_MARKER["kind"].encode() not in data:
@@ -674,6 +666,6 @@ def encode_manifest(manifest: Manifest) -> bytes:
     Raises:
         InvalidManifestError: The manifest is too large, or a field is outside its limits.
     """
-    data = msgspec.json.encode(with_release_marker(manifest))
+    data = msgspec.json.encode(manifest)
     read_manifest(data)
     return data

@@ -26,7 +26,6 @@ from flockmq_agent.inference.models.manifest import (
     InvalidManifestError,
     encode_manifest,
     manifest_from_draft,
-    with_release_marker,
     without_release_marker,
 )
 from flockmq_broker.api.errors import SecretUnusable
@@ -183,7 +182,7 @@ def write_package(
     }
     labels_name = msgspec.UNSET if labels is None else f"{draft.name}.labels"
     check_publishable(draft)
-    encoded = msgspec.Raw(msgspec.json.encode(with_release_marker(draft)))
+    encoded = msgspec.Raw(msgspec.json.encode(draft))
     listed = msgspec.json.encode(
         _PackageFile(names, encoded, delta_names, stage_names, labels_name)
     )
