@@ -81,6 +81,8 @@ async def test_shared_state_crosses_the_release_which_has_the_same_totals(settin
             await asyncio.gather(a.set_count("cows", 30), b.set_count("cows", 30))
             await a.add_to_count("cows", 1)
             await has_cows(31, a, b)
+            await b.set_count("cows", -4)
+            await has_cows(-4, a, b)
 
             await a.put_record("Kühe", "Liesl", {"kg": 600})
             await a.heartbeat("Tür", timeout_s=600)

@@ -8,7 +8,6 @@ from flockmq_broker.mesh.limits import FRAME_BYTES_MAX
 from flockmq_broker.optional.bridge.hubs.packet_sizes import BODY_BYTES_MIN, HubSizes
 from flockmq_broker.optional.bridge.hubs.session import (
     ENVELOPE_BYTES,
-    FRAME,
     HELD_FRAMES_MAX,
     HOLD_MS,
     MS,
@@ -17,6 +16,7 @@ from flockmq_broker.optional.bridge.hubs.session import (
     announcement,
     is_announcement,
 )
+from sim.devices.releases import LAST, release
 
 KEY = b"k" * 32
 
@@ -373,13 +373,6 @@ def test_parts_of_different_frames_are_not_joined():
     assert hub.received["b"] == [[b"last"]]
 
 
-class SessionWithoutParts(HubSession):
-    """A session of an earlier version, which cannot join parts."""
-
-    def _envelope(self, kind, mine, theirs, body):
-        return super()._envelope(kind, mine, theirs, body if kind == FRAME else b"")
-
-
 @pytest.mark.parametrize("limit", [400, 1_000, 10_000, 60_000, 100_000])
 def test_packet_size_adapts_to_the_hubs_limit(limit):
     sizes, chance = HubSizes(), Random(limit)
@@ -395,3 +388,19 @@ def test_packet_size_adapts_to_the_hubs_limit(limit):
             sizes.on_answer()
     assert hang_ups <= 2 * 8
     assert sizes.body_bytes_max >= min(limit // 2 - 200, FRAME_BYTES_MAX) or limit == 400
+
+
+@pytest.mark.slow
+def test_last_release_sends_and_gets_frames_in_parts():
+    """Only for 0.15.0: it sends parts only if an offer says that they are joined."""
+    try:
+        old = release(LAST).broker("optional.bridge.hubs.session")
+    except ValueError:
+        pytest.skip("needs the history of the repository")
+    hub, frames = Hub(), large_frames(1)
+    hub.ends["b"] = old.HubSession("b", "a", KEY, hub._draw, 0)
+    hub.run(50)
+    for name in "ab":
+        hub.send(name, *frames, bytes_max=1_000)
+    hub.run(20)
+    assert hub.received == {"a": [frames], "b": [frames]}

@@ -2,12 +2,15 @@
 
 import asyncio
 
+import msgspec
 import pytest
 
 from flockmq_broker.mqtt import packets
+from flockmq_broker.optional.migration.host import MigrationHost
 from flockmq_broker.optional.migration.limits import REPEATS_S
 from flockmq_broker.optional.migration.merging.queued_global_ids import SAVE_S
 from flockmq_broker.optional.migration.transfer.fetch import SessionFetch
+from sim.devices.releases import LAST, release
 from tests.broker.optional.migration.site import numbers
 from tests.broker.optional.migration.stories import second_session, upgraded
 
@@ -521,3 +524,22 @@ async def test_resent_qos2_message_is_published_again_if_its_first_device_could_
     assert await watcher.connect("a")
     await asyncio.sleep(1)
     assert watcher.got == [b"x"]
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.virtual_time
+async def test_last_release_is_told_that_sessions_merge(site, monkeypatch):
+    """Only for 0.15.0: it merges with no device whose notices do not say so."""
+    try:
+        old = release(LAST).broker("optional.migration.wire")
+    except ValueError:
+        pytest.skip("needs the history of the repository")
+    sent, send = [], MigrationHost.send
+    monkeypatch.setattr(MigrationHost, "send", lambda *given: sent.append(given[1]) or send(*given))
+    await site.boot("ab")
+    await site.subscribed("a")
+    await asyncio.sleep(5)
+    notices = [each for each in sent if each.startswith(b"{")]  # the other messages are binary
+    assert notices
+    assert all(msgspec.json.decode(each, type=old.DirectoryNotice).merges for each in notices)
