@@ -57,7 +57,7 @@ class Network(Links):
         watchers: Notified of everything that happens.
         make_authenticator: Returns the authenticator of a device that boots; None for a fleet without integrity tags.
         clocks: By device: by how many ms its wall clock is wrong, and whether it counts as synchronised.
-        media: By device: whether it is WIRED or WIRELESS. The others say nothing, like those of earlier releases.
+        media: By device: whether it is WIRED or WIRELESS. The others state no medium.
     """
 
     def __init__(

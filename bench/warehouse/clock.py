@@ -120,8 +120,8 @@ class HallLoop(VirtualLoop):
             self._in_no_time(InferenceClient, "stop"),
             self._in_no_time(SharedForkServer, "release"),
             self._in_no_time(worker.WorkerProcess, "request"),
-            # Every inference is quick on virtual time. Earlier releases lack these constants.
-            patch.multiple(worker, create=True, QUICK_NS=math.inf, BLOCK_MS=60_000),
+            # Every inference is quick on virtual time.
+            patch.multiple(worker, QUICK_NS=math.inf, BLOCK_MS=60_000),
             patch.object(self._virtual, "select", select_or_wait),
             patch.multiple(
                 time, thread_time_ns=thread_time_ns, thread_time=lambda: thread_time_ns() / 1e9

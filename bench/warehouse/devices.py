@@ -27,7 +27,6 @@ from bench.warehouse.stand_ins import LEASE_MS, Topics
 from flockmq import FloorScan, Observation, Sighting
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of
 from flockmq_agent.core.interfaces.sensor import FloorDetection
-from flockmq_agent.core.optional_names.commands import WatchedConfig
 from flockmq_agent.inference.models.manifest import (
     RolloutPolicy,
     encode_manifest,
@@ -118,13 +117,11 @@ def agent_config(hall: Hall, name: str, models: Path | None = None) -> dict[str,
 
 
 def _recommended(floor: dict[str, Any], topic: str) -> dict[str, Any]:
-    """Return the robot's file of `docs/guide/robot.toml`, without the keys that earlier releases refuse."""
+    """Return the robot's file of `docs/guide/robot.toml`."""
     tables = copy.deepcopy(RECOMMENDED)
     (lidar,) = tables["floor"]["observers"].values()
     floor |= tables["floor"] | {"observers": {"sensor": lidar}}
     command = tables["command"][0] | {"topic": topic}
-    if "reach" not in WatchedConfig.__struct_fields__:
-        del command["watched"]["reach"], command["rise_per_s"]
     return {"floor": floor, "command": [command]}
 
 

@@ -133,7 +133,6 @@ class StandIn:
         """Start the node, and offer datagrams."""
         self.node.sample(self._topics.report, SAMPLE_MS)
         if is_robot(self._name):
-            # The benchmark also runs on earlier releases, whose nodes have no `leased_topics`.
             self.node.leased_topics.own(self._topics.command, is_exclusive=True)
             for topic in (self._topics.pose, self._topics.result, self._topics.command):
                 self.node.sample(topic, SAMPLE_MS)
@@ -157,7 +156,6 @@ class StandIn:
 
     async def add_interest(self, origin: str) -> None:
         """Fetch an origin's track reports as datagrams, until cancelled."""
-        # Earlier releases know `interests` only by this name.
         self.node.interests.add(origin, Topics.of(origin).report, FOR_EVER_NS)
         await DatagramClient(self.node, self._calls, self.tls).run()
 

@@ -106,7 +106,7 @@ def draw(random: Random, kinds: list[str] | None = None) -> FaultMix:
 
 
 def draw_media(random: Random, devices: list[str], wireless: float) -> dict[str, int]:
-    """Return each device's medium, for a share of wireless ones. One in ten says nothing, like an earlier release."""
+    """Return each device's medium, for a share of wireless ones. One in ten states none."""
     if not wireless and len(devices) > FLOODED_DEVICES_MAX:  # so that links can be redundant
         return {name: random.choices((NEUTRAL, UNKNOWN), (0.9, 0.1))[0] for name in devices}
     weights = (wireless, 0.9 - wireless, 0.1) if wireless else (0, 0, 1)

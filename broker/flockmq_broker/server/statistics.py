@@ -93,5 +93,5 @@ class HubStatistics(NamedTuple):
     """Whether there is a session, by peer."""
     counters: dict[str, int]
     """Envelopes with a wrong tag (`refused`; `of_strangers` if the sender has no session), of an older session
-    (`stale`), `repeated`, `early`, `lost`, `too_large` for an older peer, or dropped because the hub does not read
+    (`stale`), `repeated`, `early`, `lost`, or dropped because the hub does not read
     (`unsent`); and devices beyond PEERS_MAX or KNOWN_MAX (`no_room`)."""

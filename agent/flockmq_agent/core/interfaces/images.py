@@ -86,8 +86,8 @@ class SensorView(msgspec.Struct, frozen=True):
     crossed: dict[str, tuple[int, int]]
     """By line: the crossings in and out since the start."""
     geometry: Geometry
-    overridden: tuple[str, ...] | None = None
-    """The options that come from the camera's setting; None from a release that reads no such setting."""
+    overridden: tuple[str, ...] = ()
+    """The options that come from the camera's setting."""
     fault: str = ""
     """Why the camera does not see, such as `dark`; empty if it does."""
     moves: bool = False

@@ -42,8 +42,7 @@ class UserFeatures(InputAdapter):
     """The input adapter for a user's feature code, which this device's sensor or values of the world trigger."""
 
     def __init__(self, context: AdapterContext, features: Any) -> None:
-        # Features written for earlier releases may use the newer method names for something else, but they all have
-        # `fill`.
+        # Features that have `fill` may use the other interface's method names for something else.
         self.by_name = not hasattr(features, "fill")
         self._features: Features = features
         self._named: GivesInputs = features

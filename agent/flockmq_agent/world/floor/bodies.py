@@ -1,6 +1,6 @@
 """The sizes of robots' bodies, so that decisions measure distances to their edges. This module does no I/O.
 
-A pose report states its body's radius through the variance of its track, in all releases that have bodies.
+A pose report states its body's radius through the variance of its track.
 """
 
 from __future__ import annotations

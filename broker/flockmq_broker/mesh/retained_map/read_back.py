@@ -11,7 +11,7 @@ The same holds for a topic that a new or restored disk first writes just after t
 
 If the newer value reaches that neighbour through a third device, the older one is left only in its log. The third
 device fetches it from there as a hole (`delivery/forks.py`), and keeps it for its own agent in the same way. So does
-the writer (`delivery/own_branches.py`), since the other devices may run a release that does not merge such values.
+the writer (`delivery/own_branches.py`).
 """
 
 from __future__ import annotations

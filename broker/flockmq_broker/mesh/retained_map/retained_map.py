@@ -132,7 +132,7 @@ def _is_deletion(entry: RetainedEntry) -> bool:
 def _eviction_row(topic: str, entry: RetainedEntry) -> tuple[int, Version, str]:
     """Return an entry's sort key for eviction: tombstones come first, then values by quota group and version."""
     group = quota_group_of(topic)
-    order = PROGRAMS if is_of_users(group) else group  # as in releases that have no tables
+    order = PROGRAMS if is_of_users(group) else group  # all devices must evict in one order
     return (1 + order if entry.payload else 0, entry.version, topic)
 
 

@@ -5,7 +5,7 @@
     own.key         its private key
     revoked.json    the newest revocation list
     fleet-key.pem   the keys that all devices of the fleet share, encrypted for this device
-    signers.pem     a copy of other devices' certificates, for releases that do not have them in their state
+    signers.pem     other devices' certificates, which old releases kept here; it is only read
     model.key       an operator's key, to sign model manifests
 
 Each folder with keys gets a `.gitignore`, so that `git add .` next to it adds none of them.

@@ -3,8 +3,7 @@
 Each line has a user's name, which may contain spaces, the role and a salted hash. A line of Mosquitto's password file,
 `name:hash`, is a user with role `device`. The roles are the same as in certificates. A user with role `device` is a
 program of this device and may publish in the device's name, as every local program may if there are no users. After a
-line `[acl]`, the rest of the file limits the users' topics (`acl/topic_rules.py`). Releases that do not know these
-rules refuse such a file, so they never grant more than it allows.
+line `[acl]`, the rest of the file limits the users' topics (`acl/topic_rules.py`).
 
 Only the owner can read the file. While it cannot be used, a running device keeps its last valid content, and reports
 the reason, never with a hash.

@@ -11,8 +11,7 @@ Within a page, acknowledged turns are thus as far apart as without compression, 
 records cross page boundaries more often, which makes a sync write two pages. So the rest of a page is padded if the
 turns of the next sync are unlikely to fit into it.
 
-Turns without tables stay uncompressed, which saves them the time. Earlier releases cannot read compressed records or
-padding: they report the journal as damaged, and keep it. A clean stop leaves no records.
+Turns without tables stay uncompressed, which saves them the time. A clean stop leaves no records.
 
 Layout: the byte 0xC1, which MessagePack never uses; raw deflate data; one byte for the kind. The kind comes last and is
 never 0, since zeros at the end of a damaged record would make it look like a torn write. Padding repeats the first

@@ -88,7 +88,7 @@ def test_device_that_misses_many_others_waits_longer_before_it_declares_them(sil
     assert declared == [0, 0, silent]
 
 
-def test_next_device_declares_it_if_the_first_one_runs_an_earlier_release():
+def test_next_device_declares_it_if_the_first_one_does_not():
     world = World({name: status("up") for name in "abc"}, ("a",))
     second = Presence("b", lambda: 1, never)
     assert second.lost((), world, 0, 0) == []

@@ -64,7 +64,7 @@ async def test_digest_from_before_a_change_counts_only_while_it_may_be_in_flight
 
 
 @pytest.mark.slow
-async def test_device_of_an_earlier_release_is_not_compared():
+async def test_device_without_a_digest_is_not_compared():
     async with LocalFleet() as fleet:
         world = told(await linked_pair(fleet), "", 1)
         assert AgreementCheck().update(world, time.monotonic_ns()) == {"b": "untold"}

@@ -184,7 +184,7 @@ def test_older_value_from_neighbour_does_not_cancel_sending_the_newer_one():
     assert [row[0] for row in entries.entries] == ["r/1"]
 
 
-def test_horizon_of_an_earlier_release_deletes_nothing():
+def test_floor_field_of_a_neighbour_deletes_nothing():
     mesh = mesh_with_neighbour(0)
     old = RetainedEntry(0, CLOCK - (20 * 24 * 3600 * 1000 << 16), "o", b"v", 1)
     mesh.retained.merge("old", old)

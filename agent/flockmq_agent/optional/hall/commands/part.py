@@ -1,6 +1,6 @@
 """The part that turns the results of a device's curves and model into its commands, and reports on them.
 
-Each command that leaves the device also has a will, which reaches the subscribers of releases without leases. With
+Each command that leaves the device also has a will, which the neighbours publish if the device is lost. With
 `safe` it has the safest value, since a replica of the will cannot keep up with the results. The will of a
 `[command.pause]` is its pause.
 

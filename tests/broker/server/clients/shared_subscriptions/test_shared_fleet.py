@@ -488,7 +488,7 @@ def test_local_jobs_wait_for_the_workers_of_their_own_device(run, group, clean):
     run(story, 0, 2, work_s=1e6)
 
 
-def test_local_jobs_that_an_earlier_release_hands_over_are_ignored(run):
+def test_local_jobs_that_a_neighbour_hands_over_are_ignored(run):
     async def story(fleet):
         (device,) = fleet.devices
         fleet.worker(device, group="$share/g/#")
