@@ -82,6 +82,7 @@ def _begin(root: Path, version: str, *, after: str, before: str) -> None:
     _replace(root / _CHANGELOG, f"## {after}\n", f"{_UNRELEASED}\n## {after}\n")
     page = root / _UPGRADING
     text = re.sub(rf"(?m)({_DETAILS}(?:.+\n)+\n)(?:(?!#).*\n)*", r"\1", page.read_text())
+    text = re.sub(r"(?m)^Release \S+ is the commit .*\n\n", "", text)
     text = text.replace("## Older releases", f"{_FIXED}## Older releases").replace(before, after)
     page.write_text(re.sub(r"(git checkout|git show) [0-9a-f]{8}", rf"\1 {commit}", text))
     _git(root, "commit", "--all", "--message", f"Begin {version}")

@@ -61,6 +61,7 @@ def test_release_is_built_dated_and_tagged_and_the_next_version_begins(repositor
     assert f"`git checkout {commit} && pip install .`" in page
     assert f"{title_for(RELEASE)}\nDevices keep their configuration and state.\n\n## " in page
     assert LAST not in page
+    assert "is the commit" not in page, "that remark was about the release before"
     assert page.count("\n- ") == 1, "the restrictions of the release before are gone"
     assert not git(repository, "status", "--porcelain")
     assert release(repository, ["true"], TODAY) not in {RELEASE, VERSION}
