@@ -179,6 +179,9 @@ class NoNeighbours:
         self._store = store
         self.error = None
 
+    def announce(self, content):
+        pass
+
     async def fetch(self, content):
         if self.error is not None:
             raise self.error

@@ -6,7 +6,7 @@ import os
 import threading
 from random import Random
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -98,13 +98,13 @@ async def test_cancelled_copy_from_the_folder_completes_first(tmp_path, step):
     """Otherwise two threads would write the same file."""
     made, files = packages(tmp_path)
     content = made.variant(Kind.TFLITE).content
-    entered, released, add = threading.Event(), threading.Event(), ContentStore.add
+    entered, released, add = threading.Event(), threading.Event(), ContentStore.add_checked
 
     class Slow(ContentStore):
-        def add(self, data, chunk_bytes=0):
+        def add_checked(self, content, data):
             entered.set()
             assert released.wait(DEADLINE_S)
-            return add(self, data, chunk_bytes)
+            return add(self, content, data)
 
     store = Slow(tmp_path / "store")
     copying = getattr(ModelLibrary(files, store, None), step)(content)
@@ -133,7 +133,9 @@ async def test_folder_is_not_scanned_in_the_event_loop(tmp_path):
 
     files = Recorded(str(tmp_path / "models"))
     scanned.clear()
-    transfers = SimpleNamespace(fetch=AsyncMock(side_effect=DiskFailed("nobody has it")))
+    transfers = SimpleNamespace(
+        fetch=AsyncMock(side_effect=DiskFailed("nobody has it")), announce=Mock()
+    )
     absent = digests_of(b"nobody has this")
     with pytest.raises(DiskFailed):
         await ModelLibrary(files, ContentStore(tmp_path / "s"), transfers).read(absent, made.deltas)
@@ -176,7 +178,7 @@ async def test_damaged_file_in_the_folder_is_fetched_from_a_neighbour(tmp_path):
         assert wanted == content
         store.add(NEW, content.chunk_bytes)
 
-    own = ModelLibrary(files, store, SimpleNamespace(fetch=fetch))
+    own = ModelLibrary(files, store, SimpleNamespace(fetch=fetch, announce=Mock()))
     assert not await own.make_available(content), "an operator may upload it"
     assert await own.read(content, made.deltas, lambda: told.append("decayed")) == NEW
     assert told == ["decayed"]

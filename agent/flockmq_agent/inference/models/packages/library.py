@@ -71,14 +71,17 @@ class ModelLibrary:
             TransferError: The file cannot be fetched or stored.
         """
         bases = [delta.base for delta in deltas if delta.target == content.sha256]
-        await self._import(content.sha256, *(delta.content.sha256 for delta in deltas))
+        imported = await self._import(content.sha256, *(delta.content.sha256 for delta in deltas))
+        if content.sha256 in imported:
+            return imported[content.sha256]
         if not self._store.holds(content.sha256):
             if await asyncio.to_thread(self._files.holds, content.sha256):
                 try:
                     return await asyncio.to_thread(self._files.read, content.sha256)
                 except ModelMissing:  # `_import_files` has logged the reason
                     decayed()
-            await self._import(*bases)
+            if bases:
+                await self._import(*bases)
         if (data := await self._fetcher.fetch(content, deltas)) is not None:
             return data
         try:
@@ -169,15 +172,20 @@ class ModelLibrary:
         """Stop fetching and serving."""
         await self._transfers.close()
 
-    async def _import(self, *names: str) -> None:
-        """Copy files from the folder to the store for neighbours. The model also runs if this fails."""
+    async def _import(self, *names: str) -> dict[str, bytes]:
+        """Copy files from the folder to the store for neighbours, and return them. A failure is only logged."""
         try:
-            await run_to_completion(asyncio.to_thread(self._import_files, names))
+            imported = await run_to_completion(asyncio.to_thread(self._import_files, names))
         except TransferError as error:
             logger.warning("neighbours cannot fetch a model from this device: %s", error)
+            return {}
+        for content in filter(None, map(self._store.content, imported)):
+            self._transfers.announce(content)
+        return imported
 
-    def _import_files(self, names: Sequence[str]) -> None:
-        """Copy files from the folder to the store, except damaged ones. Blocks; call it in a thread."""
+    def _import_files(self, names: Sequence[str]) -> dict[str, bytes]:
+        """Copy files from the folder to the store, except damaged ones, and return them. Blocks; use a thread."""
+        imported = {}
         for name in names:
             if not self._store.holds(name) and self._files.holds(name):
                 try:
@@ -185,4 +193,6 @@ class ModelLibrary:
                 except ModelMissing as error:
                     logger.warning("a model file cannot be used: %s", error)
                 else:
-                    self._store.add(data)
+                    self._store.add_checked(self._files.content(name), data)
+                    imported[name] = data
+        return imported

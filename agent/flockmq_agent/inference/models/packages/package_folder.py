@@ -7,11 +7,15 @@ since devices fetch versions from each other.
 from __future__ import annotations
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.core.optional_names import default_application
 from flockmq_agent.inference.models.packages.package import PACKAGE_FILE, Package, read_package
 from flockmq_broker.api.runtime import get_logger
+
+if TYPE_CHECKING:
+    from flockmq_agent.inference.models.file_digests import FileDigests
 
 logger = get_logger(__name__)
 
@@ -82,6 +86,10 @@ class PackageFolder:
             except ModelMissing as error:
                 logger.warning("ignored packages: %s", error)
         return sha256 in self._contents
+
+    def content(self, sha256: str) -> FileDigests:
+        """Return the digests of a file that `holds` has found, as its package states them."""
+        return next(each for each in self._contents[sha256].draft.contents if each.sha256 == sha256)
 
     def read(self, sha256: str) -> bytes:
         """Return the bytes of a variant or delta, checked against their digest.

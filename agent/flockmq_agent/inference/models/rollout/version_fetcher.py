@@ -11,14 +11,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.versions import ModelFile
 from flockmq_agent.inference.models.errors import RetryLaterError, TransferError
 from flockmq_agent.inference.models.limits import COMPILED_STALE_S
 from flockmq_agent.inference.models.packages.library import FETCH_RETRY_S
-from flockmq_broker.api.runtime import get_logger, run_while_progressing
+from flockmq_broker.api.runtime import get_logger, run_while_progressing, start_task
 
 if TYPE_CHECKING:
     from flockmq_agent.inference.engine.failover_client import FailoverClient
@@ -28,6 +28,9 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.rollout.status_reporter import ModelStatusReporter
 
 logger = get_logger(__name__)
+
+MISSING_AFTER_S: Final = 0.5
+"""A fetch is reported only if it takes this long, since every device checks and stores each status. An estimate."""
 
 
 class VersionFetcher:
@@ -96,15 +99,21 @@ class VersionFetcher:
 
     async def _fetch(self, accepted: AcceptedManifest, content: FileDigests) -> ModelFile:
         """Return a required file, waiting until it is fetched. Raises RetryLaterError."""
-        if not await asyncio.to_thread(self._library.is_here, content):
-            text = f"fetching {content.size_bytes:,} bytes from other devices"
-            self._reporter.publish(accepted, "missing", text, logging.INFO)
+        notice = start_task(self._report_missing(accepted, content), "reporting a missing file")
         try:
             return await self._read(accepted, content)
         except TransferError as error:
             self._reporter.count(error.reason, str(error))
             self._reporter.publish(accepted, "missing", str(error))
             raise RetryLaterError(FETCH_RETRY_S) from None
+        finally:
+            notice.cancel()
+
+    async def _report_missing(self, accepted: AcceptedManifest, content: FileDigests) -> None:
+        await asyncio.sleep(MISSING_AFTER_S)
+        if not await asyncio.to_thread(self._library.is_here, content):
+            text = f"fetching {content.size_bytes:,} bytes from other devices"
+            self._reporter.publish(accepted, "missing", text, logging.INFO)
 
     async def _read(self, accepted: AcceptedManifest, content: FileDigests) -> ModelFile:
         """Return a file, waiting until it is fetched. Raises TransferError."""

@@ -254,8 +254,11 @@ class ContentStore:
         with self._lock:
             self._open.discard(partial.content.sha256)
 
-    def finish(self, partial: PartialFile) -> None:
+    def finish(self, partial: PartialFile) -> bytes | None:
         """Commit a file that has all its chunks, which makes it visible. Call `release` to close it.
+
+        Returns:
+            The file's checked bytes; None if it was already in the store.
 
         Raises:
             ContentDamagedError: The whole file has another digest, so its manifest contradicts itself. The file is
@@ -264,8 +267,9 @@ class ContentStore:
         """
         name = partial.content.sha256
         if self.holds(name):
-            return  # `add` has stored the file meanwhile
-        if (sha256 := partial.sha256()) != name:
+            return None  # `add` has stored the file meanwhile
+        data = partial.read_all()
+        if (sha256 := sha256_of(data)) != name:
             try:
                 self._evict(name)
             except OSError as error:
@@ -274,6 +278,7 @@ class ContentStore:
                 f"the chunks of {name[:12]} have the digest {sha256[:12]}; the manifest contradicts itself"
             )
         self._commit(partial)
+        return data
 
     def _commit(self, partial: PartialFile) -> None:
         """Sync a file whose bytes are right, and make it visible. Raises DiskFailed."""

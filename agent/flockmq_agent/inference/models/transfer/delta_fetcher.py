@@ -55,7 +55,7 @@ class DeltaFetcher:
             deltas: The deltas in its manifest. Those for other files are ignored.
 
         Returns:
-            The file's checked bytes if a delta has made them, which saves reading and hashing them again; else None.
+            The file's checked bytes, which saves reading and hashing them again; None if the store had it already.
 
         Raises:
             TransferError: As `Transfers.fetch`.
@@ -72,8 +72,7 @@ class DeltaFetcher:
             for delta in sorted(usable, key=lambda delta: delta.content.size_bytes):
                 if (data := await self._by_delta(content, delta)) is not None:
                     return data
-        await self._transfers.fetch(content)
-        return None
+        return await self._transfers.fetch(content)
 
     def chunks_there(self, *contents: FileDigests) -> int:
         """Return how many chunks of these files in progress have arrived."""

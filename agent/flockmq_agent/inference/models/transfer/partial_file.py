@@ -14,7 +14,6 @@ import os
 from typing import TYPE_CHECKING
 
 from flockmq_agent.inference.models.errors import DiskFailed
-from flockmq_agent.inference.models.limits import SLICE_BYTES
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -112,20 +111,16 @@ class PartialFile:
             if self._file >= 0:
                 raise _failed(self.path, error) from None
 
-    def sha256(self) -> str:
-        """Return the digest of the whole file, in hex. Blocks; call it in a thread.
+    def read_all(self) -> bytes:
+        """Return the whole file, unchecked. Blocks; call it in a thread.
 
         Raises:
             DiskFailed: The file cannot be read.
         """
-        digest = hashlib.sha256()
         try:
-            for begin in range(0, self.content.size_bytes, SLICE_BYTES):
-                left_bytes = self.content.size_bytes - begin
-                digest.update(os.pread(self._file, min(SLICE_BYTES, left_bytes), begin))
+            return os.pread(self._file, self.content.size_bytes, 0)
         except OSError as error:
             raise _failed(self.path, error) from None
-        return digest.hexdigest()
 
     def close(self) -> None:
         """Close the file. Its chunks are kept."""

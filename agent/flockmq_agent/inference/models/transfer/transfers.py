@@ -155,8 +155,8 @@ class Transfers:
         node.watch_links(self._on_link)
         calls.serve(SERVICE, self._serve)
 
-    async def fetch(self, content: FileDigests) -> None:
-        """Fetch a file into the store. Return at once if it is already there.
+    async def fetch(self, content: FileDigests) -> bytes | None:
+        """Fetch a file into the store, and return its checked bytes. Return None at once if it is already there.
 
         Raises:
             TransferError: The file is too large, the store is full, the disk failed, or the digests contradict each
@@ -165,9 +165,15 @@ class Transfers:
         name = content.sha256
         lock = self._locks.setdefault(name, asyncio.Lock())
         async with lock:
-            if not self._store.holds(name):
-                self._store.check(content)
-                await self._pull(content)
+            if self._store.holds(name):
+                return None
+            self._store.check(content)
+            return await self._pull(content)
+
+    def announce(self, content: FileDigests) -> None:
+        """Tell the neighbours of a file that was not fetched, so that those who wait for it need not ask again."""
+        for peer in self._node.links.reachable():
+            self._send_chunk(peer, content, 0, self._have(content), b"")
 
     def progress(self) -> dict[str, FetchProgress]:
         """Return the progress of each fetch, by digest."""
@@ -188,16 +194,16 @@ class Transfers:
 
     # Fetching.
 
-    async def _pull(self, content: FileDigests) -> None:
+    async def _pull(self, content: FileDigests) -> bytes | None:
         store = self._store
         partial = await run_to_completion(asyncio.to_thread(store.open, content), store.release)
         try:
             reused = await run_to_completion(asyncio.to_thread(store.reuse_chunks, partial))
-            await self._pull_missing(partial, reused)
+            return await self._pull_missing(partial, reused)
         finally:
             store.release(partial)
 
-    async def _pull_missing(self, partial: PartialFile, reused: int) -> None:
+    async def _pull_missing(self, partial: PartialFile, reused: int) -> bytes | None:
         """Fetch the chunks that an open file lacks, and commit it."""
         content = partial.content
         now_ns = time.monotonic_ns()
@@ -209,7 +215,7 @@ class Transfers:
         try:
             self._step(pull)
             await pull.whole
-            await run_to_completion(asyncio.to_thread(self._store.finish, partial))
+            return await run_to_completion(asyncio.to_thread(self._store.finish, partial))
         finally:
             if pull.timer is not None:
                 pull.timer.cancel()
