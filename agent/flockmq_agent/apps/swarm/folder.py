@@ -7,8 +7,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-import yaml
-
 from flockmq_agent.apps.swarm.layout import ROVERS, name_rovers
 from flockmq_agent.apps.swarm.models import FolderModels
 from flockmq_agent.contract.errors import ConfigError
@@ -72,6 +70,8 @@ class SwarmFolder:
 
     def _rovers_of_compose(self) -> list[str]:
         """Return the services that run a device. Each is named after its rover, since neighbours dial that name."""
+        import yaml  # noqa: PLC0415 - `swarm publish` does not need it
+
         file = self.path / COMPOSE
         try:
             compose = yaml.safe_load(file.read_bytes())

@@ -70,8 +70,8 @@ async def fetch_retained(access: FleetAccess, filters: Sequence[str]) -> FleetSn
     """
     values: dict[str, bytes] = {}
     async with access.connect() as client:
-        for topic_filter in (*filters, STATUS_TOPIC):
-            await client.subscribe(topic_filter)
+        # The requests are sent in this order, and share one round trip.
+        await asyncio.gather(*map(client.subscribe, (*filters, STATUS_TOPIC)))
         # msgspec's errors are ValueErrors.
         with (
             suppress(TimeoutError, ValueError, RecursionError),
@@ -115,6 +115,8 @@ async def publish_retained(
     payload: bytes,
     what: str = "version",
     further: Sequence[tuple[str, bytes]] = (),
+    *,
+    watches: bool = True,
 ) -> list[bytes]:
     """Publish a retained value, and wait until the device has it.
 
@@ -124,6 +126,8 @@ async def publish_retained(
         payload: The value.
         what: The word for the value in the error message.
         further: Topics and values to retain with it.
+        watches: Whether to watch for a concurrent value for CONFLICT_S. A caller that then waits until every device
+            confirms its value learns of one anyway.
 
     Returns:
         Other values seen on the topic, just before or after.
@@ -141,6 +145,8 @@ async def publish_retained(
                 async for message in client.messages:
                     if message.payload != payload:
                         others.append(message.payload)
+                    elif not watches:
+                        return others
                     elif not accepted:
                         accepted = True
                         limit.reschedule(asyncio.get_running_loop().time() + CONFLICT_S)

@@ -116,7 +116,9 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
     further = await sign_again(signer, [topic])
     if is_order := key_of(topic) == STOP_SETTING:
         further.insert(0, (order_topic(fleet.site, read_order(fleet.site, payload).id), payload))
-    others = await publish_retained(access, topic, payload, "setting", further)
+    others = await publish_retained(
+        access, topic, payload, "setting", further, watches=not is_order
+    )
     await asyncio.to_thread(remember_setting, access.identity, topic, payload)
     if not is_order:  # concurrent orders all count
         signer.check_conflicts(topic, payload, others)

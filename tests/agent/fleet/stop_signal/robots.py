@@ -1,5 +1,6 @@
 """Gives orders at a device, and reads its stop signal."""
 
+import asyncio
 import json
 
 from flockmq_agent.fleet.settings.part import SettingsPart
@@ -10,9 +11,13 @@ STOP, GO = "true", "null"
 
 
 async def order(at, value, identity=None, device=""):
-    """Publish what `swarm stop` or `swarm go` publishes."""
+    """Publish what `swarm stop` or `swarm go` publishes, and let it spread.
+
+    The pause also keeps two orders apart on virtual time: equal orders of one millisecond are the same order.
+    """
     access = NodeAccess(at.node, identity, at._parts.require(SettingsPart).current)
     await publish_setting(access, SettingChange("flockmq-stop", value, device=device))
+    await asyncio.sleep(0.05)
 
 
 def causes(device):

@@ -287,10 +287,10 @@ async def test_stopping_device_publishes_as_a_whole_or_not_at_all(tmp_path, monk
     module, name = (signing, "publish_retained") if publishes else (rollback, "upload")
     original = getattr(module, name)
 
-    async def slow(*arguments):
+    async def slow(*arguments, **options):
         reached.set()
         await asyncio.sleep(0.1 if publishes else 60)
-        return await original(*arguments)
+        return await original(*arguments, **options)
 
     async def story(here):
         await here.publish("1", "2")

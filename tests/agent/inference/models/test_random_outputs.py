@@ -1,13 +1,16 @@
 """A policy that draws its action at random runs, and its other outputs are still checked."""
 
+import re
+
 import msgspec
 import numpy as np
 import pytest
 
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.tflite_schema import load_schema
 from flockmq_agent.inference.models.manifest import RolloutPolicy, Sample
-from flockmq_agent.inference.models.packing import builder
+from flockmq_agent.inference.models.packing import builder, random_outputs
 from flockmq_agent.inference.models.packing.builder import (
     VersionDescription,
     check_sample,
@@ -106,3 +109,9 @@ def test_file_without_a_random_operator_is_not_searched(monkeypatch):
     monkeypatch.delattr(builder, "find_random_spans")
     for data in (policy("", outputs=("mean",)), (DATA / "models/dense.tflite").read_bytes()):
         assert not pack(DESCRIBED, [("drive", data)])[0].sample.random_spans
+
+
+def test_codes_of_random_operators_are_those_of_the_schema():
+    operators = vars(load_schema().BuiltinOperator)
+    named = {code for name, code in operators.items() if re.search("RANDOM|MULTINOMIAL|RNG", name)}
+    assert named == random_outputs._TFLITE_OPERATORS

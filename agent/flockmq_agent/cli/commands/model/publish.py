@@ -17,6 +17,7 @@ from flockmq_agent.contract.errors import ModelUnusable, NoDevice
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.models.file_digests import sha256_of
+from flockmq_agent.inference.models.publishing.device_calls import devices_with
 from flockmq_agent.inference.models.publishing.lineage import Lineage
 from flockmq_agent.inference.models.publishing.rollback import prepare_rollback
 from flockmq_agent.inference.models.publishing.signing import (
@@ -108,7 +109,8 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
             ):
                 # Another operator has published during the upload.
                 signed = _sign(draft, fleet, target, settings)
-    published = asyncio.run(publish_signed(signed, target, loaded.folder))
+    awaits_all = settings.devices >= max(1, len(devices_with(fleet, "status")))
+    published = asyncio.run(publish_signed(signed, target, loaded.folder, watches=not awaits_all))
     if signed.manifest.rollout.is_urgent:
         print_line(
             f"this goes back to version {draft.version}, so no later version's inputs, classes or test cases apply"

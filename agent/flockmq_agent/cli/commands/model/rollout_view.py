@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from flockmq_agent.cli.commands.model.absence import absence_in
 from flockmq_agent.cli.output.text import printable
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.local_topics import READERS_TOPIC, START_CAUSE
-from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, Resources, Status, decode
+from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, Resources, decode
 from flockmq_agent.contract.payloads.problem import NOTE, READER
 from flockmq_agent.contract.payloads.resources import STOP_OFF
 from flockmq_agent.inference.models.file_digests import sha256_of
@@ -37,15 +38,6 @@ if TYPE_CHECKING:
 ADOPTING: Final = {"missing": "fetching", "waiting": "waiting", "watched": "testing"}
 """The states from which a device may still come to run the version, each with its display text."""
 WINDOW_WAITS: Final = "the health window begins with the version's first result"
-
-
-def absence_in(payload: bytes) -> str:
-    """Return `down` or `lost` if a value of `status/{device}` says so; otherwise empty."""
-    try:
-        status = decode("status", payload)
-    except PayloadInvalid:
-        return ""
-    return status.state if isinstance(status, Status) and status.state != "up" else ""
 
 
 def _prevents_results(problem: Problem) -> bool:

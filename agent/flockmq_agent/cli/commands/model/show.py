@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from rich.table import Table
 
-from flockmq_agent.cli.commands.model.rollout_view import absence_in
+from flockmq_agent.cli.commands.model.absence import absence_in
 from flockmq_agent.cli.commands.model.wait import wait_for_version
 from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import print_json, print_line, printable

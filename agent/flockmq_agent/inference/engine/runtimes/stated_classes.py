@@ -32,6 +32,8 @@ ONNX_METADATA: Final = 14
 """A field number from onnx.proto."""
 SUBGRAPHS, OPERATORS, CUSTOM_OPTIONS = 2, 3, 5
 """Field numbers of a model, a subgraph and an operator, from TFLite's schema.fbs."""
+OPERATOR_CODES, BUILTIN_CODE = 1, 3
+"""Field numbers of a model and an operator code, from the same schema."""
 
 
 class StatedClasses(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -104,12 +106,26 @@ def _follow(data: bytes, at: int) -> int:
     return at + int(struct.unpack_from("<I", data, at)[0])
 
 
-def _vector(data: bytes, table: int, field: int) -> tuple[int, int]:
-    """Return the start and the length of a table's vector, which is empty if the table lacks it."""
+def operator_codes(model: bytes) -> set[int]:
+    """Return the codes of a TFLite file's built-in operators. Very old files state only 0. Raises struct.error."""
+    return {
+        struct.unpack_from("<i", model, table + offset)[0]
+        for table in _tables(model, _follow(model, 0), OPERATOR_CODES)
+        if (offset := _offset(model, table, BUILTIN_CODE))
+    }
+
+
+def _offset(data: bytes, table: int, field: int) -> int:
+    """Return the position of a field within its table; 0 if the table lacks it."""
     layout = table - struct.unpack_from("<i", data, table)[0]
     entry = 4 + 2 * field
     has_entry = entry < struct.unpack_from("<H", data, layout)[0]
-    if not has_entry or not (offset := struct.unpack_from("<H", data, layout + entry)[0]):
+    return int(struct.unpack_from("<H", data, layout + entry)[0]) if has_entry else 0
+
+
+def _vector(data: bytes, table: int, field: int) -> tuple[int, int]:
+    """Return the start and the length of a table's vector, which is empty if the table lacks it."""
+    if not (offset := _offset(data, table, field)):
         return 0, 0
     at = _follow(data, table + offset)
     return at + 4, struct.unpack_from("<I", data, at)[0]

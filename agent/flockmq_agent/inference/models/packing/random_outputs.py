@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.runtimes.tflite_schema import load_schema
+from flockmq_agent.inference.engine.runtimes.stated_classes import operator_codes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -32,27 +31,15 @@ delay `pack` by a minute. An estimate."""
 
 _NAMED_OPERATORS: Final = (b"Random", b"Multinomial", b"Bernoulli", b"Dropout")
 """Parts of the names of random operators. A file holds those of ONNX, and TFLite's custom ones, as plain text."""
-_TFLITE_OPERATORS: Final = ("RANDOM", "MULTINOMIAL", "RNG")
-"""Parts of the names of TFLite's built-in ones, which a file holds as numbers."""
+_TFLITE_OPERATORS: Final = frozenset({146, 148, 149, 204})
+"""The codes of TFLite's built-in ones, from schema.fbs. Importing LiteRT's schema would take 40 ms (measured)."""
 
 
 def may_draw_at_random(data: bytes, kind: Kind) -> bool:
     """Return whether a model's file may have a random operator, in any of its subgraphs."""
     if any(name in data for name in _NAMED_OPERATORS):
         return True
-    if kind is Kind.ONNX:
-        return False
-    try:
-        schema = load_schema()
-    except RuntimeUnavailable:
-        return True
-    model = schema.Model.GetRootAs(data, 0)
-    codes = {model.OperatorCodes(at).BuiltinCode() for at in range(model.OperatorCodesLength())}
-    return any(
-        part in name and code in codes
-        for name, code in vars(schema.BuiltinOperator).items()
-        for part in _TFLITE_OPERATORS
-    )
+    return kind is not Kind.ONNX and not _TFLITE_OPERATORS.isdisjoint(operator_codes(data))
 
 
 def find_random_spans(

@@ -192,7 +192,7 @@ def _with_cases_of(current: Manifest, draft: Draft) -> Draft:
 
 
 async def publish_signed(
-    signed: SignedVersion, access: FleetAccess, folder: Path | None
+    signed: SignedVersion, access: FleetAccess, folder: Path | None, *, watches: bool = True
 ) -> PublishResult:
     """Publish a signed version, and remember it for rollbacks.
 
@@ -200,6 +200,7 @@ async def publish_signed(
         signed: The version.
         access: Connects to the fleet.
         folder: The folder of its package; None: unknown.
+        watches: Whether to watch for a concurrent version; see `publish_retained`.
 
     Raises:
         ModelUnusable: Another operator published at the same time, and devices run that version.
@@ -208,7 +209,9 @@ async def publish_signed(
     manifest = signed.manifest
     topic = model_topic(site=manifest.site, name=manifest.name)
     earlier = await sign_again(signed.signer, [topic])
-    others = await publish_retained(access, topic, signed.payload, "version", earlier)
+    others = await publish_retained(
+        access, topic, signed.payload, "version", earlier, watches=watches
+    )
     if access.identity is not None:
         try:
             await asyncio.to_thread(remember, access.identity, manifest, signed.data, folder)
