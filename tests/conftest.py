@@ -177,6 +177,14 @@ def quick_hashes(monkeypatch):
 
 
 @pytest.fixture(autouse=True, scope="session")
+def editable_source():
+    """Let devices of this process serve HTTP even if somebody edits the source while the tests run."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("flockmq_agent.http.installation._FOLDERS", ())
+        yield
+
+
+@pytest.fixture(autouse=True, scope="session")
 def preloaded_fork_servers():
     """Start the inference workers of this process in less CPU time."""
     preloader = Preloader()

@@ -22,6 +22,8 @@ class OptionalPart(NamedTuple):
     import_path: str
     after: str
     is_needed: Callable[[Any], object] = lambda _: True
+    has_only_routes: bool = False
+    """Whether the part only adds HTTP routes. It is then created for the first HTTP client, and never started."""
 
 
 class OptionalCommand(NamedTuple):

@@ -46,10 +46,17 @@ FEATURES: Final = (
                 is_needed=lambda context: context.has_images,
             ),
             OptionalPart(
+                "received pictures",
+                "page.received_images:ReceivedImages",
+                after="pictures",
+                is_needed=lambda context: context.config.http,
+            ),
+            OptionalPart(
                 "picture routes",
                 "page.images:ImageRoutes",
                 after="pictures",
                 is_needed=lambda context: context.config.http,
+                has_only_routes=True,
             ),
             OptionalPart(
                 "model pictures",
@@ -117,12 +124,14 @@ FEATURES: Final = (
                 "release.route:ReleaseRoute",
                 after="http",
                 is_needed=lambda context: context.config.http,
+                has_only_routes=True,
             ),
             OptionalPart(
                 "stops route",
                 "stops.route:StopsRoute",
                 after="http",
                 is_needed=lambda context: context.config.http,
+                has_only_routes=True,
             ),
         ),
         commands=(
@@ -200,6 +209,7 @@ FEATURES: Final = (
                 "page:LabelRoutes",
                 after="learning",
                 is_needed=lambda context: context.config.learning and context.config.http,
+                has_only_routes=True,
             ),
             OptionalPart(
                 "refit",
@@ -255,6 +265,7 @@ FEATURES: Final = (
                 "pages:RemoteSitePages",
                 after="sites",
                 is_needed=lambda context: context.config.http,
+                has_only_routes=True,
             ),
         ),
         commands=(OptionalCommand("backbone", "cli.app", after="calibrate", parent="fleet"),),

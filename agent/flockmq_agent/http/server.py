@@ -4,7 +4,7 @@ This module authenticates clients and checks where requests come from. On loopba
 admits every client that may use the device's plain MQTT port. On other addresses it uses TLS with the device's
 certificate, and a client needs a certificate of the fleet, or the name and password of one of the device's users.
 
-The node must be started first. If the port is in use, that is reported and retried, and the device keeps running.
+The node must be started first. `port.py` opens the port.
 """
 
 from __future__ import annotations
@@ -15,18 +15,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from aiohttp import hdrs, web
 
-from flockmq_agent.core.config.addresses import Address, is_loopback
+from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.interfaces.http_limits import CHECK_S, STOP_S
 from flockmq_agent.core.interfaces.http_routes import HttpRoutes
-from flockmq_agent.core.reports.fields import HttpStatus
 from flockmq_agent.http.bodies import BodyReader
 from flockmq_agent.http.browser_security import BrowserRules, add_headers
 from flockmq_agent.http.client import CLIENT, HttpClient, name_and_password
 from flockmq_agent.http.connections import HttpConnection, HttpConnections
-from flockmq_agent.http.port_opener import PortOpener
 from flockmq_broker.api.mqtt import REFUSED_UNAVAILABLE
-from flockmq_broker.api.node import listen_on, listen_on_ipv6_loopback
-from flockmq_broker.api.runtime import get_logger, start_task
 from flockmq_broker.api.security import ClientRefusedError, TlsListener
 
 if TYPE_CHECKING:
@@ -37,16 +33,11 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import HttpConfig
     from flockmq_broker.api.node import BrokerNode
 
-logger = get_logger(__name__)
-
 _LOGIN: Final = {hdrs.WWW_AUTHENTICATE: 'Basic realm="flockmq", charset="UTF-8"'}
 
 
 class _HttpListener(Protocol):
     """A listening server: asyncio's `Server` or a `TlsListener`."""
-
-    @property
-    def sockets(self) -> Iterable[socket.socket]: ...
 
     def close(self) -> None: ...
 
@@ -79,79 +70,40 @@ class HttpServer:
         self._runner = web.AppRunner(
             app, access_log=None, handler_cancellation=True, shutdown_timeout=STOP_S
         )
-        self._connections: HttpConnections | None = None
+        self.connections: HttpConnections | None = None
         self._listeners: list[_HttpListener] = []
-        self._task: asyncio.Task[None] | None = None
-        at = Address(config.host, config.port)
-        self._port_opener = PortOpener(node.device, "HTTP server", at, "port", self._listen)
 
     # Start and stop.
 
-    async def start(self) -> None:
-        """Start listening. If the port is in use, keep retrying in the background."""
+    async def serve(self, sockets: Iterable[socket.socket]) -> None:
+        """Serve at listening sockets until cancelled. Periodically disconnect clients that have lost their access."""
         while self._route_adders:
             self._route_adders.pop(0)(self._routes)
         await self._runner.setup()
         assert self._runner.server is not None
-        self._connections = HttpConnections(self._runner.server)
-        await self._port_opener.open()
-        self._task = start_task(self._supervise(self._connections), f"{self._node.device} HTTP")
-
-    async def stop(self) -> None:
-        """Close everything. Harmless if the server was not started."""
-        if self._task is not None:
-            self._task.cancel()
-        for listener in self._listeners:
-            listener.close()
-        await self._runner.cleanup()
-
-    @property
-    def port(self) -> int:
-        """The listening port; 0 while it could not be opened."""
-        if not self._listeners:
-            return 0
-        port: int = next(iter(self._listeners[0].sockets)).getsockname()[1]
-        return port
-
-    def report(self) -> HttpStatus:
-        """Return the state for `flockmq status`."""
-        scheme = "http" if self._tls is None else "https"
-        connections = self._connections
-        return HttpStatus(
-            address=f"{scheme}://{Address(self._config.host, self.port or self._config.port)}",
-            problem=self._port_opener.problem,
-            connections=len(connections.open) if connections is not None else 0,
-            refused=dict(connections.counters) if connections is not None else {},
-        )
-
-    async def _listen(self) -> None:
-        """Open the port.
-
-        Raises:
-            OSError: The address cannot be used.
-        """
-        assert self._connections is not None, "the server was started"
-        host, port, new = self._config.host, self._config.port, self._connections.new
-        trust = self._admission.trust
-        if self._tls is not None and trust is not None:
-            listener = TlsListener(trust, self._tls, self._admission.connections, new)
-            listener.listen(host, port)
-            self._listeners.append(listener)
-        else:
-            loop, first = asyncio.get_running_loop(), listen_on(host, port)
-            for sock in filter(None, (first, listen_on_ipv6_loopback(first))):
-                self._listeners.append(await loop.create_server(new, sock=sock))
-        logger.info("%s: HTTP server on %s", self._node.device, self.report().address)
-
-    async def _supervise(self, connections: HttpConnections) -> None:
-        """Retry until the port is open, then periodically disconnect clients that have lost their access."""
-        await self._port_opener.retry()
+        connections = self.connections = HttpConnections(self._runner.server)
+        loop, trust = asyncio.get_running_loop(), self._admission.trust
+        for sock in sockets:
+            if self._tls is not None and trust is not None:
+                listener = TlsListener(
+                    trust, self._tls, self._admission.connections, connections.new
+                )
+                listener.serve(sock)
+                self._listeners.append(listener)
+            else:
+                self._listeners.append(await loop.create_server(connections.new, sock=sock))
         while True:
             await asyncio.sleep(CHECK_S)
             for connection in list(connections.open):
                 client = connection.client
                 if client is not None and not self._admission.is_valid(client.admitted):
                     connection.abort()
+
+    async def stop(self) -> None:
+        """Close everything. Cancel `serve` first."""
+        for listener in self._listeners:
+            listener.close()
+        await self._runner.cleanup()
 
     # Requests.
 

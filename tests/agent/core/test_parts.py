@@ -85,6 +85,22 @@ def test_part_is_found_by_its_class_and_by_the_protocols_that_it_declares():
     assert parts.find(Reader) is parts.require(ReadsClientTopics) is reader
 
 
+async def test_part_can_be_added_while_another_starts_or_stops():
+    class Adding(Part):
+        async def start(self):
+            parts.add("early", Part())
+
+        async def stop(self):
+            parts.add("late", Part())
+
+    parts = PartSupervisor(World("s", "a"))
+    parts.add("first", first := Good())
+    parts.add("adding", Adding())
+    await parts.start()
+    await parts.stop()
+    assert first.heard == ["stopped"]
+
+
 PRINTS_UNUSED_PARTS = """
 import sys
 from flockmq_agent.part_table import PARTS
@@ -92,7 +108,7 @@ from flockmq_agent.device import Device
 
 device = Device({config!r})
 assert device._inference is None
-for name, path, is_needed in PARTS:
+for name, path, is_needed, _ in PARTS:
     package = path.split(":")[0].removesuffix(".part")
     if not is_needed(device._context) and f"flockmq_agent.{{package}}.part" in sys.modules:
         print(name)

@@ -7,6 +7,7 @@ import json
 from typing import NamedTuple
 
 from flockmq_agent.core.config.device_config import HttpConfig
+from flockmq_agent.http.port import HttpPort
 from flockmq_agent.http.server import HttpServer
 from tests.broker.node.fleet import start
 
@@ -14,11 +15,29 @@ NAMES = ("flock.Example.org",)
 """Names by which a reverse proxy serves it."""
 
 
+class ServerAtPort(HttpPort):
+    """A port with its server."""
+
+    def __init__(self, config, node, routes):
+        async def load():
+            return HttpServer(config, node, routes)
+
+        super().__init__(config, node.device, load)
+
+    @property
+    def port(self):
+        return self.number
+
+    @property
+    def _bodies(self):
+        return self._server._bodies
+
+
 @contextlib.asynccontextmanager
 async def serving(directory, *routes, host="127.0.0.1", port=0, **options):
     """Start a node `a` with an HTTP server that has these routes."""
     node = await start("a", directory, **options)
-    server = HttpServer(HttpConfig(host=host, port=port, names=NAMES), node, routes)
+    server = ServerAtPort(HttpConfig(host=host, port=port, names=NAMES), node, routes)
     try:
         await server.start()
         yield server

@@ -1,8 +1,10 @@
 """`GET /healthz`, and the HTTP server of a whole device."""
 
+import asyncio
 import socket
 import subprocess
 import sys
+from functools import cache
 from io import StringIO
 
 import msgspec
@@ -16,15 +18,19 @@ from flockmq_agent.core.config.device_config import (
     HttpConfig,
     NeighbourConfig,
 )
+from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.device_problems import DeviceProblems
 from flockmq_agent.core.problems.own_problems import ALONE_S
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.device import Device
 from flockmq_agent.fleet.status.part import StatusPart
+from flockmq_agent.http import installation
 from flockmq_agent.http.health import HealthCheck
 from flockmq_agent.http.part import HttpPart
+from flockmq_agent.part_table import PARTS
 from flockmq_agent.world.reducer import World
 from tests.agent.http.servers import ask
+from tests.support.paths import ROOT
 from tests.support.ports import closed_port
 from tests.support.power import FullDisk
 from tests.support.waiting import until
@@ -118,3 +124,47 @@ async def test_device_with_a_full_disk_is_unhealthy(tmp_path, monkeypatch):
 def test_aiohttp_is_not_loaded_without_http():
     program = "import sys, flockmq_agent.device; sys.exit('aiohttp' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
+
+
+async def test_server_is_not_loaded_from_files_that_have_changed_since_the_start(
+    tmp_path, monkeypatch
+):
+    (module := tmp_path / "installed" / "module.py").parent.mkdir()
+    module.write_text("old")
+    monkeypatch.setattr(installation, "_FOLDERS", [module.parent])
+    monkeypatch.setattr(installation, "remember", cache(installation._fingerprint))
+    tables = {"device": "a", "state": tmp_path / "a", "broker": {"port": 0}, "http": {"port": 0}}
+    async with Device(tables) as device:
+        http = device._parts.require(HttpPart)
+        module.write_text("newer")
+        _, writer = await asyncio.open_connection("127.0.0.1", http.port)
+        await until(lambda: list(http.problems()), "the refusal")
+        writer.close()
+        (problem,) = http.problems()
+        assert ("files have changed" in problem.why, problem.do) == (True, "restart the device")
+        assert http.page is None
+        with pytest.raises(ConnectionRefusedError):
+            await asyncio.open_connection("127.0.0.1", http.port)
+
+
+def test_parts_that_wait_for_the_server_have_only_routes():
+    for spec in PARTS:
+        if spec.has_only_routes:
+            assert {
+                name for name in vars(spec.load()) if name[0] != "_" and hasattr(Part, name)
+            } == {"routes"}
+
+
+@pytest.mark.slow
+def test_device_imports_no_http_server_before_its_first_client(tmp_path):
+    tables = {"device": "a", "state": str(tmp_path), "broker": {"port": 0}, "http": {"port": 0}}
+    program = f"""
+import asyncio, sys
+from flockmq import Device
+async def main():
+    async with Device({tables!r}) as device:
+        device.report()
+        print(sorted({{"aiohttp", "prometheus_client"}} & sys.modules.keys()))
+asyncio.run(main())
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True, cwd=ROOT) == "[]\n"

@@ -135,7 +135,7 @@ async def test_large_bodies_share_a_budget(tmp_path, monkeypatch):
     async def story(server):
         _, writer = await asyncio.open_connection("127.0.0.1", server.port)
         writer.write(request_bytes("/size", "POST", {"Content-Length": BIG}, b"x"))
-        await until(lambda: server._bodies._large_bytes, "half a request")
+        await until(lambda: server._server and server._bodies._large_bytes, "half a request")
         assert (await ask(server, "/size", "POST", body=b"x" * 100_000)).status == 503
         assert (await ask(server, "/size", "POST", body=b"x" * 1_000)).json == 1_000
         writer.close()

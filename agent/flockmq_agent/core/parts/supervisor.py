@@ -126,6 +126,8 @@ class PartSupervisor:
         self._supervised: dict[str, _SupervisedPart] = {}
         self._backlog = ReportBacklog(self._apply, self.reads)
         self._by_type: dict[object, Part] = {}
+        self.with_http_server: dict[str, Callable[[], Callable[..., Part]]] = {}
+        """By name, the functions that import the parts which are added only for the first HTTP client."""
         self._consumers: list[_SupervisedPart] = []
         self.prefixes: tuple[str, ...] = ("flock/",)
         """The prefixes of the topics that the world and the parts use."""
@@ -134,12 +136,14 @@ class PartSupervisor:
         self._listeners: dict[str | type, list[tuple[_SupervisedPart, Callable[..., None]]]] = {}
 
     def add(self, name: str, part: Part) -> None:
-        """Add a part. Call this before `start`.
+        """Add a part. Call this before `start`, unless the part has only routes.
 
         Raises:
             ValueError: The part listens to a topic class that does not exist.
         """
-        supervised = self._supervised[name] = _SupervisedPart(self._world.device, name, part, [])
+        supervised = _SupervisedPart(self._world.device, name, part, [])
+        # A new dictionary, since the first HTTP client may come while `start` or `stop` iterates over the old one.
+        self._supervised = self._supervised | {name: supervised}
         self._by_type |= dict.fromkeys(type(part).__mro__, part)
         if type(part).reads is not Part.reads:
             self._consumers.append(supervised)

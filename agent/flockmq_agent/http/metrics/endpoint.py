@@ -14,7 +14,6 @@ from prometheus_client.registry import Collector
 
 from flockmq_agent.http.metrics.agent_metrics import report_metrics, world_metrics
 from flockmq_agent.http.metrics.families import histograms
-from flockmq_agent.http.metrics.latencies import LatencyHistograms
 from flockmq_agent.http.metrics.node_metrics import identity_metrics, node_metrics
 
 if TYPE_CHECKING:
@@ -47,7 +46,7 @@ class MetricsCollector(Collector):
         self._node = node
         self._world = world
         self._report = report
-        self._more = (LatencyHistograms(node, world.site).collect, *more)
+        self._more = more
         self._durations: dict[str, Histogram] = {}
         self._registry = CollectorRegistry()
         self._registry.register(self)

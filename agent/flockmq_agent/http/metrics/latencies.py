@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from flockmq_agent.http.metrics.families import histograms
 from flockmq_broker.api.node import DeliveryEvent, Event
 from flockmq_broker.api.runtime import Histogram
 from flockmq_broker.api.topics import topic_names
@@ -46,6 +45,8 @@ class LatencyHistograms:
 
     def collect(self) -> Families:
         """Return the histograms."""
+        from flockmq_agent.http.metrics.families import histograms  # noqa: PLC0415 - loaded with the first HTTP client
+
         yield histograms(
             "decision_seconds", "From a reading's capture to the result", "", {"": self._decisions}
         )

@@ -10,8 +10,6 @@ import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from aiohttp import web
-
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -20,6 +18,8 @@ from flockmq_broker.api.mqtt import MIB
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+    from aiohttp import web
 
     from flockmq_agent.core.config.tables.floor import PlanConfig
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
@@ -81,6 +81,8 @@ class FloorPlan:
             )  # fmt: skip
 
     async def _send(self, request: web.Request) -> web.Response:
+        from aiohttp import web  # noqa: PLC0415 - loaded with the first HTTP client
+
         del request
         image = await self.read()
         if image is None:

@@ -22,10 +22,10 @@ from flockmq_agent.core.problems.device_problems import DeviceProblems
 from flockmq_agent.core.reports.builder import device_report
 from flockmq_agent.fleet.history.recent_events import EventJournal
 from flockmq_agent.http.page.routes import LivePage
-from flockmq_agent.http.server import HttpServer
 from flockmq_agent.world.reducer import World
 from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.topics import topic_names
+from tests.agent.http.servers import ServerAtPort
 from tests.broker.node.fleet import start
 from tests.support.waiting import DEADLINE_S
 
@@ -38,7 +38,7 @@ class Served(NamedTuple):
     node: BrokerNode
     world: World
     page: LivePage
-    server: HttpServer
+    server: ServerAtPort
     browser: aiohttp.ClientSession
     problems: DeviceProblems
 
@@ -71,7 +71,7 @@ async def served(directory, drills=None, recorder=None, plan=None, **options):
     world = World(SITE, "a")
     node.subscribe(lambda batch: world.apply_batch(batch, time.monotonic_ns()))
     page = LivePage(node, world, EventJournal(), recorder, drills, plan=plan)
-    server = HttpServer(HttpConfig(port=0), node, [page.add_to])
+    server = ServerAtPort(HttpConfig(port=0), node, [page.add_to])
     await server.start()
     try:
         async with aiohttp.ClientSession(f"http://127.0.0.1:{server.port}") as browser:

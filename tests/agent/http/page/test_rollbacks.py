@@ -328,7 +328,7 @@ async def test_rollback_continues_after_the_browser_has_disconnected(tmp_path, m
         asking = asyncio.create_task(here.roll_back())
         await reached.wait()
         asking.cancel()
-        connections = here.device._parts.require(HttpPart)._server._connections
+        connections = here.device._parts.require(HttpPart)._port._server.connections
         await until(lambda: not connections.open, "a closed connection")
         disconnected.set()
         await until(lambda: here.events, "its end")

@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.http.page.requests import PageRequests
-from flockmq_agent.http.server import HttpServer
 from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.optional.inference_server.http_routes import InferenceRoutes
 from flockmq_agent.optional.learning.page import LabelRoutes
@@ -21,7 +20,7 @@ from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
 from flockmq_broker.topics.device_topics import is_operation
-from tests.agent.http.servers import ask, login
+from tests.agent.http.servers import ServerAtPort, ask, login
 from tests.broker.node.fleet import start
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
@@ -99,7 +98,7 @@ class Doors:
                     LabelRoutes(context).routes,
                     InferenceRoutes(NoModels()).add_to,
                 )
-                server = HttpServer(HttpConfig(host=host, port=0), self.node, parts)
+                server = ServerAtPort(HttpConfig(host=host, port=0), self.node, parts)
                 await server.start()
                 self.servers.append(server)
             yield self

@@ -15,7 +15,7 @@ from __future__ import annotations
 import ipaddress
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from aiohttp import web
@@ -26,33 +26,23 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.http.client import client_of
 from flockmq_agent.http.page.requests import check_read_access, read_query
 from flockmq_agent.optional.cameras.images.limits import (
-    CACHED_IMAGES_MAX,
-    SENT_BYTES_MAX,
     SENT_SIDE_MAX,
     SIDE_MAX,
 )
 from flockmq_agent.optional.cameras.images.live import LiveFrames, LiveRequest, fetch_frame
 from flockmq_agent.optional.cameras.page.calibrating import send_calibration
 from flockmq_agent.optional.cameras.page.camera_settings import send_camera_settings
+from flockmq_agent.optional.cameras.page.received_images import ReceivedImages
 from flockmq_broker.api.errors import CallError, CallFailed, Refused
-from flockmq_broker.api.runtime import store_newest
-from flockmq_broker.api.topics import contract
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.optional.cameras.images.live import LiveFrame
     from flockmq_agent.optional.cameras.images.part import ImagesPart
-    from flockmq_broker.api.topics import Delivered
 
 FORWARDED: Final = ("Forwarded", "X-Forwarded-For", "X-Real-IP", "Via")
 """Headers that reverse proxies add."""
-_JPEG: Final = b"\xff\xd8"
-
-
-class _ReceivedImage(NamedTuple):
-    jpeg: bytes
-    received_ns: int
 
 
 class _CameraQuery(LiveRequest, frozen=True, kw_only=True):
@@ -65,18 +55,14 @@ class ImageRoutes(Part):
     """The part that serves images on a device with `[http]`."""
 
     def __init__(self, context: PartContext) -> None:
-        node, site, http = context.node, context.config.site, context.config.http
+        node, http = context.node, context.config.http
         assert http is not None, "there is [http]"
         self._device = node.device
         self._calls = context.calls
         self._fetched = LiveFrames()
         self._own = _own_images(context)
         self._proxy_names = {name.lower().rstrip(".") for name in http.names}
-        self._received: dict[tuple[str, str], _ReceivedImage] = {}
-        """The newest images from other devices, least recently updated first."""
-        node.subscribe(
-            self._on_messages, prefixes=(f"flock/v1/{site}/picture/",), takes_samples=True
-        )
+        self._received = context.parts.require(ReceivedImages).newest
 
     def routes(self, routes: HttpRoutes) -> None:
         """Add the routes."""
@@ -207,19 +193,6 @@ class ImageRoutes(Part):
         is_forwarded = any(header in request.headers for header in FORWARDED)
         mapped = getattr(peer, "ipv4_mapped", None) or peer
         return mapped.is_loopback and not is_forwarded and name not in self._proxy_names
-
-    def _on_messages(self, batch: list[Delivered]) -> None:
-        for message in batch:
-            if message.origin == self._device:
-                continue
-            if contract.classify(message.topic).name != "picture":
-                continue
-            ids, jpeg = contract.parse(message.topic), message.payload
-            if not jpeg.startswith(_JPEG) or len(jpeg) > SENT_BYTES_MAX:
-                continue
-            key = ids["device"], ids["sensor"]
-            image = _ReceivedImage(jpeg, time.monotonic_ns())
-            store_newest(self._received, key, image, CACHED_IMAGES_MAX)
 
 
 def _own_images(context: PartContext) -> ImagesPart | None:
