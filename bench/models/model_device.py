@@ -38,7 +38,16 @@ if TYPE_CHECKING:
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["GREY", "MODEL", "SITE", "ModelDevice", "VersionedDevice", "features", "sensor"]
+__all__ = [
+    "GREY",
+    "MODEL",
+    "SITE",
+    "ModelDevice",
+    "VersionedDevice",
+    "features",
+    "first_due_ns",
+    "sensor",
+]
 
 SITE: Final = "city"
 MODEL: Final = "classes"
@@ -218,6 +227,11 @@ def _due_ns(key: str) -> int | None:
     return int(obstacle.removeprefix(_SEEN)) if state == _PRESENT else None
 
 
+def first_due_ns(device: str, every_ns: int) -> int:
+    """Return when a device first observes. The devices are spread over one period."""
+    return time.monotonic_ns() + crc32(device.encode()) % 1_000 * every_ns // 1_000
+
+
 class _Sensor:
     """With `obstacles`, sees a new one in each observation; the previous one is gone."""
 
@@ -226,11 +240,11 @@ class _Sensor:
     def __init__(self, device: str, rate: float, *, obstacles: bool = True) -> None:
         self._has_obstacles = obstacles
         self._every_ns = round(1e9 / rate)
-        self._offset_ns = crc32(device.encode()) % 1_000 * self._every_ns // 1_000
+        self._device = device
 
     async def observations(self) -> AsyncIterator[Observation]:
         """Yield an observation at each due time, or later if delayed."""
-        due_ns = time.monotonic_ns() + self._offset_ns
+        due_ns = first_due_ns(self._device, self._every_ns)
         tick_s = 0
         while True:
             await asyncio.sleep(max(0, due_ns - time.monotonic_ns()) / 1e9)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from bench.common.figures import median, percentile
 from bench.common.progress import in_parts
 from bench.fleets.requests import ask_all, link_devices
-from bench.models.switches import as_rollback, switch
+from bench.models.switches import Switch, as_rollback, switch
 from bench.models.versions import SignableVersion, VersionSigner, make_versions
 from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
 
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from bench.common.processes import Processes, RoleProcess
-    from bench.common.result import BenchResult
+    from bench.common.result import BenchResult, Figure
 
-__all__ = ["SETTLE_S", "roll_out", "time_new_versions", "time_rollbacks"]
+__all__ = ["ARRIVAL_S", "SETTLE_S", "roll_out", "summarise", "time_new_versions", "time_rollbacks"]
 
 SETTLE_S: Final = 1.0
 """Pause between two windows, so that one does not affect the next."""
@@ -66,14 +66,44 @@ async def time_new_versions(
     devices: int,
     times: int,
     rate: float,
-) -> None:
-    """Measure the time from a new version's manifest until all devices have switched."""
+) -> dict[str, Figure]:
+    """Measure the time from a new version's manifest until all devices have switched, and the obstacles meanwhile."""
     members, operator, versions = await _start(processes, network, devices, rate, times + 1)
     switches = []
     for version in _while_there_is_time(versions[1:]):
         await asyncio.sleep(SETTLE_S)
         switches.append(await switch(members, operator, version.draft))
-    result.ratios["new_version_ms"] = median(each.ms for each in switches)
+    return await summarise(members, switches, result)
+
+
+async def summarise(
+    members: list[RoleProcess], switches: list[Switch], result: BenchResult
+) -> dict[str, Figure]:
+    """Return the figures of some rollouts. Obstacles that were due during one and never arrived are a problem."""
+    windows = [await _await_obstacles(members, *each) for each in switches]
+    if missing := sum(missing for _, missing in windows):
+        result.problems.append(f"{missing} obstacles did not arrive")
+    latencies_ms = [ms for found, _ in windows for one in found for ms in one["latencies_ms"]]
+    return {
+        "new_version_ms": median(each.ms for each in switches),
+        "obstacle_arrivals": len(latencies_ms),
+        "obstacle_p99_ms": percentile(latencies_ms, 99) if latencies_ms else "none was due",
+    }
+
+
+async def _await_obstacles(
+    members: list[RoleProcess], began_ns: int, ended_ns: int
+) -> tuple[list[dict[str, Any]], int]:
+    """Wait for the obstacles of a window. Return what each member has seen, and the number of missing arrivals."""
+    until_s = time.monotonic() + ARRIVAL_S
+    while True:
+        await asyncio.sleep(POLL_S)
+        found = await ask_all(members, "window", after_ns=began_ns, until_ns=ended_ns)
+        missing = sum(
+            one["published"] * (len(members) - 1) - len(one["latencies_ms"]) for one in found
+        )
+        if (not missing and all(one["is_over"] for one in found)) or time.monotonic() >= until_s:
+            return found, missing
 
 
 async def time_rollbacks(
@@ -244,23 +274,16 @@ async def _finish_window(
     ended_ns: int,
 ) -> _RolloutWindow:
     after = await _count(processes, devices)
-    missing, is_over, until_s = 0, False, time.monotonic() + ARRIVAL_S
-    while (missing or not is_over) and time.monotonic() < until_s:
-        await asyncio.sleep(POLL_S)
-        found = await ask_all(devices, "window", after_ns=began_ns, until_ns=ended_ns)
-        is_over = all(one["is_over"] for one in found)
-        published = sum(one["published"] for one in found)
-        latencies_ms = [ms for one in found for ms in one["latencies_ms"]]
-        missing = published * (len(devices) - 1) - len(latencies_ms)
+    found, missing = await _await_obstacles(devices, began_ns, ended_ns)
 
     def increase(what: str) -> Any:
         return sum(one[what] for one in after.devices) - sum(one[what] for one in before.devices)
 
     return _RolloutWindow(
         seconds=(ended_ns - began_ns) / 1e9,
-        published=published,
+        published=sum(one["published"] for one in found),
         missing=missing,
-        latencies_ms=latencies_ms,
+        latencies_ms=[ms for one in found for ms in one["latencies_ms"]],
         decision_latencies_ms=[ms for one in found for ms in one["decision_latencies_ms"]],
         inferences_failed=increase("inferences_failed"),
         inferences_superseded=increase("inferences_superseded"),

@@ -1,10 +1,16 @@
 """`models`, run very small: its result, that versions reach every device, and that nothing is lost."""
 
+from pathlib import Path
+
 import pytest
 
 from bench.benchmarks import models
 from bench.models.tflite_file import DENSE, LARGEST, Moved, convolutions, dense
 from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+
+
+def namespace():
+    return Path("/proc/thread-self/ns/net").readlink()
 
 
 async def measured(*stories):
@@ -37,6 +43,21 @@ async def test_programs_on_mosquitto_all_switch_to_the_new_version():
     if isinstance(taken_ms, str):
         pytest.skip(taken_ms)
     assert taken_ms > 0, "the switch to the previous version does not count"
+
+
+@pytest.mark.long
+async def test_no_rollout_is_faster_than_the_radio():
+    home = namespace()
+    systems = (await measured("radio"))["systems"]
+    assert namespace() == home
+    assert set(systems) == {"flockmq on a radio", "mosquitto on a radio"}
+    # Compression saves less than half of these random weights.
+    copies_bits = (models.QUICK.timed_devices - 1) * len(models.QUICK.network(1)) * 8 / 2
+    for figures in systems.values():
+        if isinstance(figures["new_version_ms"], str):
+            pytest.skip(figures["new_version_ms"])
+        assert figures["new_version_ms"] > copies_bits / 50e6 * 1e3
+        assert figures["obstacle_arrivals"] > 0
 
 
 @pytest.mark.long
