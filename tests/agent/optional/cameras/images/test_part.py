@@ -119,7 +119,7 @@ async def test_live_view_of_another_device_costs_nothing_until_somebody_looks(
 @pytest.mark.parametrize(
     ("answer", "why"),
     [
-        (None, "an earlier release"),
+        (None, "it keeps no images"),
         (b"\x01", "Expected `object`"),
         (bytes(200_000), "200000 bytes"),
     ],
