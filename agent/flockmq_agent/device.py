@@ -508,7 +508,7 @@ class Device(Startable):
     @property
     def _learner(self) -> LearnsLabels | None:
         inference = self._inference if self._context.config.learning else None
-        return inference.own_model.learner if inference is not None else None
+        return inference.own_model.publisher.learner if inference is not None else None
 
     def _current_values(self, topic_filter: str) -> list[tuple[str, bytes, int]]:
         """Return the messages that a new subscriber receives in addition to retained values."""

@@ -199,7 +199,7 @@ class SharingDevice(BenchRole):
         manifest = self._manifest()
         assert manifest is not None, "call offered() first"
         client: Any = self._own_model._loop._client
-        own = self._own_model._client
+        own = self._own_model.client
         inputs = self._inputs.take(count, manifest.inputs[0].shape)
         right = [(await own.infer_filled(partial(np.copyto, src=x)))[1].output for x in inputs]
         took_ms: list[float] = []

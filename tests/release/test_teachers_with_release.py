@@ -48,7 +48,9 @@ async def test_old_helper_answers_a_new_caller(tmp_path, call):
         for draft in versions:
             await upload_once_followed(workbench, draft, camera)
         await offered(camera.device, "large", "old")
-        await until(lambda: camera.device._inference.own_model.in_use, "the camera's model")
+        await until(
+            lambda: camera.device._inference.own_model.versions.in_use, "the camera's model"
+        )
         for colour in COLOURS:
             result = await classify(camera, colour)
             assert (result["by"], result["best"]) == ("old", colour)

@@ -79,7 +79,7 @@ async def test_backlog_of_an_outage_is_fine_but_lasting_delay_is_a_problem(workb
         await pi.results(1)
         deliver(pi, [2, 3, 4], 60, "far")
         assert (pi.worker["dropped"], pi.worker["problem"]) == ({"delayed": 3}, "")
-        monkeypatch.setattr("flockmq_agent.inference.local.pipeline.READING_MS", 0)
+        monkeypatch.setattr("flockmq_agent.inference.local.reading_intake.READING_MS", 0)
         deliver(pi, [5], 60, "far")
         assert "when it arrived" in pi.worker["problem"]
 

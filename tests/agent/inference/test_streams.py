@@ -34,7 +34,7 @@ async def test_state_lasts_through_a_burst_and_a_measurement_but_not_through_a_g
     async with workbench.device(TABLE) as pi:
         await pi.publish(workbench.version(kinds.accumulator()))
         assert await totals(pi, 1, 2, 3) == [1, 3, 6]
-        running = pi.device._inference.own_model._client._serving
+        running = pi.device._inference.own_model.client._serving
         await running.client.infer(np.float32([[100]]))
         assert await totals(pi, 4) == [10]
         assert not pi.problems

@@ -1,8 +1,7 @@
-"""What a device and its own model need of the learner in `optional/learning/`."""
+"""What a device and the publisher of its results need of the learner in `optional/learning/`."""
 
 from typing import Any, NamedTuple, Protocol
 
-from flockmq_agent.core.reports.fields import LearningState
 from flockmq_agent.inference.loop import Decision
 
 
@@ -18,9 +17,6 @@ class TeachingResult(NamedTuple):
 class LearnsLabels(Protocol):
     """Learns labels for a model's inputs, and recognises them in its results."""
 
-    def save_input(self, model_input: Any) -> None:
-        """Keep the input of the running inference."""
-
     def recognise(self, decision: Decision[Any]) -> str:
         """Return the label of a result; empty if it has none."""
 
@@ -29,9 +25,3 @@ class LearnsLabels(Protocol):
 
     async def teach(self, label: str, seconds: float, by: str) -> TeachingResult:
         """Label the inputs of the last seconds."""
-
-    def summary(self) -> LearningState:
-        """Return the learner's state for the status."""
-
-    async def run(self) -> None:
-        """Follow the model's versions and the fleet's lessons, until cancelled."""

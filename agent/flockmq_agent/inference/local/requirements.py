@@ -15,7 +15,7 @@ from flockmq_agent.contract.local_topics import MODEL_CAUSE
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.own_sensors import limit_line
 from flockmq_agent.core.config.tables.requires import required_names
-from flockmq_agent.core.parts.events import StopEvent
+from flockmq_agent.core.parts.events import NoResultEvent, StopEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.evidence.floor_basis import FloorBasis
 from flockmq_agent.world.evidence.own_sources import OwnSensors, OwnSources
@@ -70,7 +70,7 @@ class ModelRequirements:
         self._own = sensors and OwnSources(sensors, world, blind_cameras, limit_line)
         self._needs: tuple[Need, ...] = ()
         """What the last input has read from the floor."""
-        self.blind_picture = ""
+        self._blind_picture = ""
         """Why the pictures of a model that moves a robot are of no use; empty if they are good."""
         self._stops: dict[str, str] = {}
         """The reason for each other cause of a stop; empty once it has ended."""
@@ -105,9 +105,21 @@ class ModelRequirements:
             what = f"model {model} keeps losing its results"
             yield ProblemFinding("model", what, why, do, about="stops")
 
-    def note_stop(self, stop: StopEvent) -> None:
-        """Record a stop that another part has asked for, or its end."""
-        self._stops[stop.cause] = stop.why
+    def hear_stop(self, stop: StopEvent) -> None:
+        """Withhold the results while another part wants the robot to stand."""
+        if stop.cause != MODEL_CAUSE:
+            self._stops[stop.cause] = stop.why
+            self.announce()
+
+    def note_blind_picture(self, why: str) -> None:
+        """Withhold the results while the model's pictures are of no use. `why` is empty once they are good again."""
+        self._blind_picture = why
+        self.announce()
+
+    def announce(self) -> None:
+        """Tell agents and commands at once if the model may give no more results."""
+        if (lacks := self.check()) and self._is_running():
+            self._emit(NoResultEvent(lacks))
 
     @property
     def held(self) -> str:
@@ -116,7 +128,7 @@ class ModelRequirements:
 
     @property
     def _lacking_picture(self) -> str:
-        return self.blind_picture if self._inputs.takes_picture else ""
+        return self._blind_picture if self._inputs.takes_picture else ""
 
     def _verdict(self, missing: str) -> str:
         why = (self._lacking_picture or missing) if self._is_running() else ""

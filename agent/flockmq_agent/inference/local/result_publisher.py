@@ -35,17 +35,24 @@ class ResultPublisher:
         self._objects = ObjectResults()
         self._classes: Collection[str] = ()
         """The classes of the newest result about an object."""
+        self.learner: LearnsLabels | None = None
+        """The label learner, if `[learn]` is configured."""
+
+    def label_with(self, learner: LearnsLabels) -> None:
+        """Let a learner label the results. The model's output then counts as features, however large it is."""
+        self._results.has_features = True
+        self.learner = learner
 
     def publish(
         self,
         decision: Decision[Trigger],
         version: str | None,
-        learner: LearnsLabels | None,
         about: DetectedObject | None = None,
         reading_id: object = None,
         rows: Mapping[str, tuple[str | None, ...]] | None = None,
     ) -> None:
         """Label a result, and publish it unless its version is unknown or another device has already published it."""
+        learner = self.learner
         label = learner.recognise(decision) if learner is not None else ""
         provenance = decision.provenance
         if version is None or (provenance is not None and provenance.published):

@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import orjson
 
@@ -51,7 +51,8 @@ class LearningPart(Part):
                 context.local_device,
                 context.world,
             )
-            model.enable_learning(self.learner)
+            model.observers.append(self.learner)
+            model.publisher.label_with(self.learner)
             self._requests = TeachingRequests(self.learner, context.local_device)
 
     def listens(self) -> Listeners:
@@ -60,6 +61,10 @@ class LearningPart(Part):
     async def stop(self) -> None:
         if self._requests is not None:
             await self._requests.close()
+
+    def report(self, report: dict[str, Any]) -> None:
+        if self.learner is not None:
+            report["learning"] = self.learner.summary()
 
     def names(self) -> Mapping[str, Collection[str]]:
         learn, model = self._context.config.learn, self._context.config.model

@@ -39,7 +39,7 @@ def successor(length=1):
 async def test_input_that_the_version_lacks_neither_blocks_nor_triggers_it(source):
     async with Rig(settings(new=source)) as rig:
         assert await rig.send(3) == [3]
-        assert not (rig.status.problem or rig.own.queue_length)
+        assert not (rig.status.problem or rig.own.readings.queue_length)
         for value in range(4):
             rig.deliver(rig.reading(value, name="t"))
         for topic in [*rig.world.retained.topics]:

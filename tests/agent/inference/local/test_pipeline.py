@@ -21,7 +21,8 @@ from flockmq_agent.core.reports.fields import ModelState, WorkerStatus
 from flockmq_agent.inference.engine.edge_tpu.ownership import TpuPriority
 from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuPreference
 from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY
-from flockmq_agent.inference.local.pipeline import BACKLOG_MIN, PUBLISHED_WITHIN_S
+from flockmq_agent.inference.local.pipeline import PUBLISHED_WITHIN_S
+from flockmq_agent.inference.local.reading_intake import BACKLOG_MIN
 from flockmq_agent.inference.local.reading_queue import STREAM_QUEUE
 from flockmq_agent.inference.local.saturation import SaturationCheck
 from flockmq_broker.api.topics import READING_MS
@@ -104,7 +105,7 @@ async def test_report_names_a_refused_manifest_while_no_version_runs():
 
 async def test_without_a_queue_only_the_newest_reading_of_a_burst_is_used():
     async with Rig() as rig:
-        assert (rig.own.queue_length, rig.own.needs_each(TOPIC)) == (0, False)
+        assert (rig.own.readings.queue_length, rig.own.readings.needs_each(TOPIC)) == (0, False)
         assert await rig.send(1, 2) == [2]
         rig.deliver(*map(rig.reading, (3, 4, 5)))
         assert rig.status.unanswered == 1
@@ -139,16 +140,16 @@ async def test_result_of_a_version_that_is_no_longer_known_is_not_passed_on():
     ],
 )
 async def test_models_that_need_every_reading_have_a_queue(source, running, keys, length):
-    assert Rig(fields(source), running, **keys).own.queue_length == length
+    assert Rig(fields(source), running, **keys).own.readings.queue_length == length
 
 
 async def test_queue_keeps_each_input_as_it_was():
     async with Rig(queue=20) as rig:
-        assert rig.own.needs_each(TOPIC) and not rig.own.needs_each(f"{TOPIC}2")
+        assert rig.own.readings.needs_each(TOPIC) and not rig.own.readings.needs_each(f"{TOPIC}2")
         for value in range(BACKLOG_MIN):
-            assert not rig.own.has_backlog
+            assert not rig.own.readings.has_backlog
             rig.deliver(rig.reading(value))
-        assert rig.own.has_backlog
+        assert rig.own.readings.has_backlog
         assert await rig.results() == list(range(BACKLOG_MIN))
         assert (rig.status.superseded, rig.problems) == (0, {})
 
@@ -196,7 +197,7 @@ async def test_without_a_queue_the_last_valid_value_holds():
         await rig.send(1)
         rig.deliver(replace(rig.reading(0), payload=b"{"))
         rig.deliver(replace(rig.reading(0, name="other"), payload=b"{"))
-        rig.own.hear_dropped(ReadingsDroppedEvent(TOPIC, 1, was_rejected=True))
+        rig.own.readings.hear_dropped(ReadingsDroppedEvent(TOPIC, 1, was_rejected=True))
         assert (rig.status.dropped, rig.status.unanswered) == ({"invalid": 2}, 2)
         assert "is invalid" in rig.status.problem and "is invalid" in rig.status.last_failure
         assert not rig.emitted(NoResultEvent)
@@ -208,7 +209,7 @@ async def test_without_a_queue_the_last_valid_value_holds():
 async def test_own_late_readings_are_used_if_the_model_needs_each(source, running, expected):
     async with Rig(fields(source), running) as rig:
         await rig.send(1)
-        rig.own.hear_late(LateReadingsEvent([rig.reading(2), rig.reading(3)]))
+        rig.own.readings.hear_late(LateReadingsEvent([rig.reading(2), rig.reading(3)]))
         assert (await rig.results(), rig.status.dropped) == (expected, {})
 
 
@@ -217,7 +218,7 @@ async def test_late_readings_of_another_device_are_a_counted_gap():
         rig.deliver(rig.reading(1, "far"))
         late = rig.reading(2, "far")
         no_news = replace(late, rebuild=True), replace(late, payload=b""), rig.reading(2, "other")
-        rig.own.hear_late(LateReadingsEvent([*no_news, late, late]))
+        rig.own.readings.hear_late(LateReadingsEvent([*no_news, late, late]))
         assert (rig.status.dropped, rig.status.unanswered) == ({"delayed": 2}, 3)
         rig.deliver(rig.reading(5, "far"))
         assert (await rig.results(), rig.problems["delayed"].times) == ([1, 5], 2)
@@ -229,7 +230,7 @@ async def test_backlog_of_an_outage_is_fine_but_lasting_delay_is_a_problem():
         for pause_ms in (0, READING_MS - 10, 20):
             assert not rig.status.problem
             await asyncio.sleep(pause_ms / 1000)
-            rig.own.hear_late(LateReadingsEvent([rig.reading(2), rig.reading(3)]))
+            rig.own.readings.hear_late(LateReadingsEvent([rig.reading(2), rig.reading(3)]))
         assert "when it arrived" in rig.status.problem
         assert (await rig.results(), rig.status.dropped) == ([], {"delayed": 6})
 
@@ -238,11 +239,11 @@ async def test_overflow_of_a_sensor_empties_a_window_but_one_late_reading_does_n
     async with Rig(fields({**WINDOW, "of": FAR}), PAIR) as rig:
         first = rig.reading(1, "far")
         rig.deliver(first)
-        rig.own.hear_late(LateReadingsEvent([rig.reading(2, "far")]))
-        rig.own.hear_dropped(ReadingsDroppedEvent(TOPIC, 9))
+        rig.own.readings.hear_late(LateReadingsEvent([rig.reading(2, "far")]))
+        rig.own.readings.hear_dropped(ReadingsDroppedEvent(TOPIC, 9))
         rig.deliver(rig.reading(3, "far"))
         assert await rig.results() == [4]
-        rig.own.hear_dropped(ReadingsDroppedEvent(first.topic, 3))
+        rig.own.readings.hear_dropped(ReadingsDroppedEvent(first.topic, 3))
         rig.deliver(rig.reading(5, "far"))
         assert await rig.results() == []
         assert rig.status.dropped == {"delayed": 1, "sensor_overflow": 3}
@@ -279,7 +280,7 @@ async def test_output_that_is_too_large_to_publish_is_a_problem_unless_it_is_for
     monkeypatch.setattr("flockmq_agent.inference.engine.tensors.outputs.PUBLISHED_VALUES_MAX", 0)
     async with Rig() as rig:
         if learns:
-            rig.own.enable_learning(None)
+            rig.own.publisher.label_with(None)
         await rig.send(1)
         assert list(rig.problems) == ([] if learns else ["m/outputs"])
 
@@ -340,7 +341,9 @@ async def test_version_must_keep_the_outputs_that_commands_and_inputs_read():
     for info in (model(outputs=(renamed,)), model(output=renamed, outputs=())):
         assert "an input of [model] reads outputs.y" in describe(info, model())
     assert describe(model(output=renamed), model()) == ""
-    rig.own.describe_output_mismatch = lambda outputs: f"no command takes {outputs[0].name}"
+    rig.own.versions.describe_output_mismatch = lambda outputs: (
+        f"no command takes {outputs[0].name}"
+    )
     assert describe(model(), model()) == describe(model(), None) == "no command takes y"
 
 
@@ -394,16 +397,15 @@ async def test_learner_gets_each_input_and_labels_the_result(may_publish):
         save_input=inputs.append,
         recognise=lambda _: "cat",
         may_publish=lambda _: may_publish,
-        summary=lambda: "one lesson",
     )
     rig = Rig()
-    rig.own.enable_learning(learner)
+    rig.own.observers.append(learner)
+    rig.own.publisher.label_with(learner)
     async with rig:
         await rig.send(4)
     assert started.is_set() and inputs == [{"x": [4]}]
     assert rig.published[0].get("label") == ("cat" if may_publish else None)
     assert rig.world.store.handlers.withheld_labels == ({} if may_publish else {"m": (5, "cat")})
-    assert rig.own.report()["learning"] == "one lesson"
 
 
 @pytest.mark.parametrize("stages", [(), ("first", "second")])
@@ -422,7 +424,9 @@ async def test_offloading_gets_the_inputs_that_this_device_fills_and_their_origi
         return SimpleNamespace(infer_named=infer_named)
 
     rig.own.run_through(client, is_split=bool(stages))
-    assert [each.name for each in rig.own.in_use.inputs] == (["x"] if stages else ["x", "far"])
+    assert [each.name for each in rig.own.versions.in_use.inputs] == (
+        ["x"] if stages else ["x", "far"]
+    )
     async with rig:
         now_ns = time.monotonic_ns()
         rig.deliver(replace(rig.reading(4), published_ns=now_ns - MS))

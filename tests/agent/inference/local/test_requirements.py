@@ -149,9 +149,9 @@ async def test_agents_are_told_when_a_required_reading_expires_between_two_runs(
 async def test_stop_for_another_cause_ends_the_results_and_is_no_fault_of_the_model():
     async with Rig() as rig:
         assert await rig.send(1) == [1]
-        rig.own.hear_stop(StopEvent("operator", "lunch"))
+        rig.own.requirements.hear_stop(StopEvent("operator", "lunch"))
         assert rig.emitted(NoResultEvent) == [NoResultEvent("lunch")]
         assert await rig.send(2) == await rig.send(3) == []
         assert not rig.status.problem
-        rig.own.hear_stop(StopEvent("operator", ""))
+        rig.own.requirements.hear_stop(StopEvent("operator", ""))
         assert await rig.send(4) == [4]

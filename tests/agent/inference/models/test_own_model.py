@@ -92,7 +92,7 @@ async def test_bug_in_one_part_of_inference_ends_the_other_is_reported_and_both_
         await until(running(each, "1"), "that it runs again")
         assert ended(each) == ""
         assert "inference" in {problem.get("about") for problem in each.report()["problems"]}
-        _, result = await each._inference._own_model._client.infer_filled(lambda x: x.fill(0))
+        _, result = await each._inference._own_model.client.infer_filled(lambda x: x.fill(0))
         assert result.output.size
     assert "as the test says" in caplog.text
 

@@ -50,7 +50,7 @@ def ask(tmp_path):
                 for each in (a, b):
                     address = f"http://127.0.0.1:{each._parts.require(HttpPart).port}"
                     async with aiohttp.ClientSession(address) as client:
-                        await story(client, draft, a._inference._own_model._client)
+                        await story(client, draft, a._inference._own_model.client)
 
         asyncio.run(started())
 

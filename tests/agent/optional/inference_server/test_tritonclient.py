@@ -54,7 +54,7 @@ async def test_every_call_of_tritonclient(tmp_path, protocol):
             else device._parts.require(KServePart).grpc_port
         )
         said = await answer(PROGRAM, protocol, port)
-        own = device._inference._own_model._client
+        own = device._inference._own_model.client
         values = np.float32([[0.1, 0.5, 0.2, 0.9]])
         _, here = await own.infer_filled(lambda into: np.copyto(into, values))
         found, expected = said, here.output.tolist()

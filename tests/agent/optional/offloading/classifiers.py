@@ -66,5 +66,7 @@ async def camera_and_gateway(workbench, tables, shared, *others):
             await workbench.upload(draft, gateway)
         for name in names:
             await offered(camera.device, name, "gateway")
-        await until(lambda: camera.device._inference.own_model.in_use, "the camera's model")
+        await until(
+            lambda: camera.device._inference.own_model.versions.in_use, "the camera's model"
+        )
         yield camera, gateway

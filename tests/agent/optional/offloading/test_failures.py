@@ -124,7 +124,7 @@ def test_majority_wins_over_a_device_that_lies(fleet):
             return filled, result._replace(output=result.output + 1)
 
         served._infer = lie
-        own = asks._inference._own_model._client
+        own = asks._inference._own_model.client
         for values in inputs(draft, 20):
             result = await answers(asks, values)
             _, here = await own.infer_filled(lambda into, values=values: np.copyto(into, values))

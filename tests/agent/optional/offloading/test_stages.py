@@ -56,7 +56,7 @@ async def test_three_devices_give_the_answer_of_the_whole_model_where_it_is_need
         await offered(gateway, forecast, "light")
         await until(lambda: runner(camera).served(see), "the first stage, on the camera")
         assert light.world.snapshot().model_status["light", "forecaster-forecast"].version == "2"
-        own = camera._inference._own_model._client
+        own = camera._inference._own_model.client
         for values in inputs(DRAFT, 5):
             result = await answers(camera, values)
             _, here = await own.infer_filled(lambda into, values=values: np.copyto(into, values))

@@ -35,7 +35,7 @@ async def test_other_device_gives_the_same_answer(tmp_path):
         a, b = fleet["a"], fleet["b"]
         await a.publish_model(payload(draft, 1))
         await offered(b, wanted, "a")
-        own = b._inference._own_model._client
+        own = b._inference._own_model.client
         for values in inputs(draft, 5):
             there = await runner(b).run_remotely(job(draft, values, [wanted]))
             _, here = await own.infer_filled(lambda into, values=values: np.copyto(into, values))

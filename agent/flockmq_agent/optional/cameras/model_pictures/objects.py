@@ -141,7 +141,7 @@ class ObjectPictures:
         ]
 
     def _submit(self, image: BestImage) -> None:
-        self._model.note_readings(0)
+        self._model.readings.note_readings(0)
         if (size := self._size()) is None:
             return
         at_size = partial(region_at_size, image.picture[..., ::-1], crop=self._config.crop)

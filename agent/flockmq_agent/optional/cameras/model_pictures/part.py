@@ -187,14 +187,14 @@ class ModelPicturesPart(Part):
 
     def _tell_model(self) -> None:
         if self._is_required:
-            self._model.note_blind_picture(self._describe_blind())
+            self._model.requirements.note_blind_picture(self._describe_blind())
 
     def _size(self) -> tuple[int, int] | None:
         """Return the height and the width that the running version takes, or else a recorder; None if neither does."""
         return self._size_for_version() or (self._recording.size if self._recording else None)
 
     def _size_for_version(self) -> tuple[int, int] | None:
-        info = self._model.in_use
+        info = self._model.versions.in_use
         layout = None if info is None else self._inputs.picture_layout(info)
         return None if layout is None else (layout.height, layout.width)
 
@@ -236,7 +236,7 @@ class ModelPicturesPart(Part):
         before = self._superseded
         if self._capture is not None:
             self._superseded = self._capture.statistics().superseded
-        self._model.note_readings(self._superseded - before)
+        self._model.readings.note_readings(self._superseded - before)
         if self._region is None or self._region.aspect != frame.aspect:
             self._region = MaskedRegion(camera, frame.aspect)
             self._configure_blindness(masks=self._region.polygons)
@@ -303,11 +303,11 @@ class ModelPicturesPart(Part):
                 self._bytes += len(message.payload)
                 waiting = len(self._files)
                 while (
-                    len(self._files) > (self._model.queue_length or 1)
+                    len(self._files) > (self._model.readings.queue_length or 1)
                     or self._bytes > QUEUE_BYTES_MAX
                 ):
                     self._take_file()
-                self._model.note_readings(waiting - len(self._files))
+                self._model.readings.note_readings(waiting - len(self._files))
                 self._arrived.set()
 
     def _take_file(self) -> tuple[Delivered, int]:
@@ -323,7 +323,7 @@ class ModelPicturesPart(Part):
                 self._arrived.clear()
                 await self._arrived.wait()
             # A file takes less room here than beside its tensor in the model's queue.
-            while self._model.has_backlog:  # noqa: ASYNC110 - no event announces a shorter queue
+            while self._model.readings.has_backlog:  # noqa: ASYNC110 - no event announces a shorter queue
                 await asyncio.sleep(BACKLOG_S)
             (message, arrived_ns), size = self._take_file(), self._size()
             if size is None:
@@ -332,7 +332,9 @@ class ModelPicturesPart(Part):
             try:
                 picture = await asyncio.to_thread(at_size, size)
             except ValueError as error:
-                self._model.refuse(f"{self._setting}: the message on {message.topic} {error}")
+                self._model.readings.refuse(
+                    f"{self._setting}: the message on {message.topic} {error}"
+                )
             else:
                 if self._is_required:
                     self._blindness.arrivals.note(arrived_ns)
