@@ -86,7 +86,6 @@ async def test_report_names_version_worker_and_last_result():
             )
         },
         "forecast": [4],
-        "learning": None,
         "runtime": "sums",
         "edge_tpu": "",
         "worker": WorkerStatus(pid=7, inferences=1, deadline_ms=7, state_age_max_ms=900),
