@@ -16,6 +16,7 @@ from flockmq_agent.cli.commands.messages.recording import HEADER, open_recording
 from flockmq_agent.cli.commands.messages.replay import due_times
 from flockmq_agent.cli.connection.connect import Target, connect, listen
 from flockmq_agent.contract.errors import RecordingError
+from flockmq_agent.world.summaries import earlier_messages
 from tests.support.paths import DATA
 from tests.support.ports import closed_port
 from tests.support.program import (
@@ -169,8 +170,12 @@ def test_live_data_is_published_only_below_a_prefix(target, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_robot", [True, False])
-async def test_no_message_is_replayed_into_a_fleet_with_a_robot(tmp_path, has_robot):
+@pytest.mark.parametrize(("has_robot", "is_large"), [(True, False), (True, True), (False, False)])
+async def test_no_message_is_replayed_into_a_fleet_with_a_robot(
+    tmp_path, monkeypatch, has_robot, is_large
+):
+    if is_large:  # the device cannot list its fleet in one message
+        monkeypatch.setattr(earlier_messages, "PAYLOAD_BYTES_MAX", 0)
     path = written(tmp_path / "sonar", LINE)
     command = {"topic": "speed", "input": {"nearest": []}, "curve": [[1, 0], [4, 1]], "fallback": 0}
     tables = {"floor": {"pose": [0, 0, 0]}, "command": [command]} if has_robot else {}
