@@ -44,6 +44,10 @@ END_S = 5
 EXIT_S = 3
 """How long it then waits for drivers to clean up and for their threads to finish."""
 SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGTSTP]  # the last is Ctrl-Z
+UNANSWERED: Final = (
+    "its device has not said yet whether it may move; if this lasts, the device's config file lacks the line "
+    'swarm = "FOLDER"'
+)
 UNDECLARED: Final = (
     "the agent calls `control.steer`, but has not declared a joystick, so the model could drive before the hand-over; "
     "add the line `control.steer(0)` before `control.run`, with the arguments for `drive` that stop your rover, "
@@ -190,7 +194,7 @@ class Control:
             async with asyncio.timeout(ANSWER_S):
                 await has_answered.wait()
         if not has_answered.is_set():
-            self._set_stop_reasons({"unknown": "its device has not said yet whether it may move"})
+            self._set_stop_reasons({"unknown": UNANSWERED})
 
     def hangs(self) -> bool:
         """Return whether a motor command or a sensor read has been running for longer than the timeout."""

@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 
@@ -13,10 +14,11 @@ import pytest
 
 from bench.common.archives import unpack
 from flockmq import Device
+from flockmq.testing import LocalSwarm
 from sim.devices.releases import COMMITS
-from tests.agent.apps.swarm.live import RunningAgent, own_swarm
-from tests.agent.optional.cameras.scripted import film
-from tests.project.docs.pages import edit
+from tests.agent.apps.swarm.live import RunningAgent, own_swarm, rover_without_model
+from tests.agent.optional.cameras.scripted import DETECTOR, RED, film, yard
+from tests.project.docs.pages import append, edit
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.releases import LAST
@@ -80,6 +82,23 @@ def test_rover_passes_its_test_of_driving_and_slowing_down(tmp_path):
     assert "1 passed" in run_its_test(folder_of_release(tmp_path))
 
 
+async def test_rovers_with_cameras_drive_and_slow_down_for_a_person(tmp_path):
+    folder = folder_of_release(tmp_path)
+    page = git("show", f"{COMMITS[LAST]}:docs/guide/camera.md").decode()
+    inputs, camera, _ = re.findall(r"(?s)```toml\n(.*?)```", page)
+    edit(folder / "rover.toml", 'inputs.rock_m = "floor/map/nearest.rock.distance_m"', inputs)
+    append(folder / "rover.toml", camera)
+    shutil.copy(DETECTOR, folder / "detect-1.tflite")
+    (folder / "labels.txt").write_text("person\ncar\n")
+    film(folder / "r1.mp4", [yard()] * 5, codec="mp4v")
+    film(folder / "r2.mp4", [yard((2, 1, RED))] * 5, codec="mp4v")
+    async with LocalSwarm(folder, devices=2) as swarm:
+        await swarm.publish_model("1")
+        poses = "flock/v1/swarm/sensor/{}/pose"
+        await swarm.wait_for("r2", poses.format("r2"), lambda pose: 0 < pose["speed_mps"] < 0.2)
+        await swarm.wait_for("r1", poses.format("r1"), lambda pose: pose["speed_mps"] > 0.2)
+
+
 @pytest.mark.timeout(300)
 def test_car_drives_by_pilot_and_by_hand_and_passes_its_test(car):
     noise = np.random.default_rng(1).integers(40, 210, (10, 30, 40, 3), np.uint8)
@@ -109,7 +128,8 @@ async def test_car_waits_for_a_hanging_joystick_after_a_restart(car, restart):
         (car / "stick.txt").unlink()
         (car / "stick.txt").hardlink_to(car / "pipe")
 
-    settings = {"device": "r1", "state": str(car / "state"), "broker": {"port": free_ports(1)}}
+    settings = rover_without_model(car.parent)
+    settings |= {"state": str(car / "state"), "broker": {"port": free_ports(1)}}
     if restart == "agent":
         let_joystick_hang()
     async with contextlib.AsyncExitStack() as devices:

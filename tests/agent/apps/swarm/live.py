@@ -54,8 +54,15 @@ def own_swarm(folder, *options):
         yield Terminal(process, port)
 
 
+def rover_without_model(parent):
+    """Return the configuration of a rover `r1` whose swarm folder configures nothing."""
+    (folder := parent / "empty-swarm").mkdir()
+    (folder / "rover.toml").touch()
+    return {"device": "r1", "swarm": str(folder)}
+
+
 class RunningAgent:
-    """A folder's agent at the device `r1` of a `LocalFleet`. The test plays the model."""
+    """A folder's agent at the device of `rover_without_model`. The test plays the model."""
 
     def __init__(self, folder, device, env=None, stdout=None, launcher=()):
         self._device = device

@@ -19,7 +19,7 @@ import pytest
 from flockmq.testing import LocalFleet
 from rover_control import STOP_TOPIC
 from sim.devices.releases import COMMITS, LAST
-from tests.agent.apps.swarm.live import RunningAgent
+from tests.agent.apps.swarm.live import RunningAgent, rover_without_model
 from tests.project.docs.pages import append, edit
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
@@ -86,9 +86,9 @@ def folder(tmp_path):
 
 
 @pytest.fixture
-async def fleet():
+async def fleet(tmp_path):
     async with LocalFleet() as fleet:
-        await fleet.add_device({"device": "r1"})
+        await fleet.add_device(rover_without_model(tmp_path))
         yield fleet
 
 

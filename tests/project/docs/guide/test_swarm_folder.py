@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from flockmq.testing import LocalFleet, until
-from tests.agent.apps.swarm.live import RunningAgent, own_swarm
+from tests.agent.apps.swarm.live import RunningAgent, own_swarm, rover_without_model
 from tests.project.docs.guide.real_hardware import MOCK_PINS, WATCH_PINS, add_real_hardware
 from tests.project.docs.pages import append, blocks, commands, edit
 from tests.support.core_alone import delete_optional_features
@@ -85,7 +85,7 @@ def test_new_swarm_passes_its_test_inside_another_project(my_swarm):
 async def test_pages_motors_and_bumper_work_on_mock_pins(my_swarm):
     append(my_swarm / "real_hardware.py", WATCH_PINS)
     async with LocalFleet() as fleet:
-        device = await fleet.add_device({"device": "r1"})
+        device = await fleet.add_device(rover_without_model(my_swarm.parent))
         async with RunningAgent(my_swarm, device, os.environ | MOCK_PINS) as agent:
             await agent.read("this is r1")
             await agent.drive_until(0.4, "pins [0.5, 0.0, 0.5, 0.0]")
