@@ -90,14 +90,25 @@ async def test_robot_without_a_pose_beside_a_neighbour_keeps_its_row(other_y_m):
         assert list(rows(fleet, "a", "robot", "y").values()) == [[0], [other_y_m]]
 
 
-@pytest.mark.parametrize(("acceleration_mps2", "noise_m"), [(2, 0), (5, 0)])
-def test_estimate_follows_a_small_rover(acceleration_mps2, noise_m):
+@pytest.mark.parametrize(
+    ("acceleration_mps2", "noise_m", "jitter_ms"), [(2, 0, 0), (5, 0, 0), (2, 0.01, 0), (5, 0, 20)]
+)
+def test_estimate_follows_a_small_rover(acceleration_mps2, noise_m, jitter_ms):
     poses, errors, random = history(), [], Random(2)
     for step, (x, y, *velocity) in enumerate(drive(3, 600, acceleration_mps2)):
         place = {"x_m": random.gauss(x, noise_m), "y_m": random.gauss(y, noise_m)}
-        poses.add(place | {"heading_rad": 0}, step * STEP_NS)
+        jitter_ns = round(random.uniform(-jitter_ms, jitter_ms) * 1e6)
+        poses.add(place | {"heading_rad": 0}, (step + 1) * STEP_NS + jitter_ns)
         errors.append(math.dist(poses.own.velocity_mps, velocity))
     assert p95(errors) <= 0.3
+
+
+def test_uneven_times_are_believed_if_the_positions_agree_with_them():
+    poses, random = history(), Random(1)
+    for step in range(1, 100):
+        at_s = step / 10 + random.uniform(-0.015, 0.015)
+        poses.add({"x_m": 2 * at_s, "y_m": 0, "heading_rad": 0}, round(at_s * 1e9))
+        assert step < 5 or poses.own.velocity_mps == pytest.approx((2, 0))
 
 
 @pytest.mark.parametrize("jump_m", [0.2, 2])
