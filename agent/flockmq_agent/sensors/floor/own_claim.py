@@ -18,16 +18,21 @@ if TYPE_CHECKING:
 
 
 class OwnClaim:
-    """The claim of one robot. It keeps its rank while each pose names the same object, and none is overdue."""
+    """The claim of one robot. It keeps its rank while each pose names the same object, and none is overdue.
+
+    Attributes:
+        is_disabled: Whether the robot is stopped for a fault of its own. It then leaves its object to the others.
+    """
 
     def __init__(self, device: str) -> None:
         self._device = device
+        self.is_disabled = False
         self._last: RobotClaim | None = None
 
     def newest_pose(self, poses: PoseHistory, world: World, now_ns: int) -> OwnPose | None:
         """Return the robot's newest pose with its claim. Call this after each pose."""
         own = poses.own
-        if own is None or own.problem or not poses.claimed:
+        if own is None or own.problem or not poses.claimed or self.is_disabled:
             self._last = None
             return own
         return own._replace(claim=self._renew(poses.claimed, own, world.floor(own.frame), now_ns))

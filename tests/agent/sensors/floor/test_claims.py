@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from flockmq_agent.core.parts.events import StopEvent
 from flockmq_agent.http.page.floor_records import FloorSources, object_record
 from tests.agent.http.page.pages import finished
 from tests.agent.operations.swarm import merged, swarm
@@ -68,6 +69,22 @@ async def test_rejected_pose_ends_its_claim():
         await stand(fleet, 0.3, a=at(4, "Probe 1"), b=at(0))
         await stand(fleet, 0.1, a=at(4, "Probe 1") | {"valid": False}, b=at(0))
         assert claims(fleet, "b") == [FREE]
+
+
+@pytest.mark.parametrize(
+    ("cause", "after"), [("model", [TAKEN, MINE]), ("operator", [MINE, TAKEN])]
+)
+async def test_robot_that_is_stopped_for_its_own_fault_leaves_its_object_to_another(cause, after):
+    async with swarm(*"ab", floor=ROBOT) as fleet:
+        await report(fleet)
+        poses = {"a": at(4, "Probe 1"), "b": at(0, "Probe 1")}
+        await stand(fleet, 0.3, **poses)
+        for why in "it is stopped", "":
+            fleet.device("a")._parts.emit(StopEvent(cause, why))
+            await stand(fleet, 0.1, **poses)
+            assert claims(fleet, "ab") == after
+        await stand(fleet, 0.1, a=poses["a"], b=at(0))
+        assert claims(fleet, "ab") == [MINE, TAKEN]
 
 
 async def test_both_sides_of_a_split_hold_an_object_and_settle_within_a_second():
