@@ -155,12 +155,12 @@ class NearestInput(ConfigTable, frozen=True):
     """The number of rows: one for each object, the nearest first, and then rows of zeros."""
     of: tuple[str, ...] = DEFAULT_COLUMNS
     """The columns. `x`, `y`: metres ahead and to the left. `vx`, `vy`: the velocity over the ground along these axes,
-    in m/s. `distance`: metres, to the edge of another device's `body`, or else to the object's position. `bearing`:
-    radians to the left. `error`: the position's standard deviation. `age`: seconds since the newest scan. `present`: 1,
-    which distinguishes an object from a row of zeros. `mine`, `taken`: 1 if this robot, or another one, holds the claim
-    of the object. `heading`: where a robot with a `body` points, in radians to the left of this one's heading; 0 for
-    other objects. `fields.radius_m`: an additional field of an agent's report or of a robot's pose, or 0 for an object
-    without it."""
+    in m/s; 0 for an obstacle that an agent reports. `distance`: metres, to the edge of another device's `body`, or else
+    to the object's position. `bearing`: radians to the left. `error`: the position's standard deviation. `age`: seconds
+    since the newest scan. `present`: 1, which distinguishes an object from a row of zeros. `mine`, `taken`: 1 if this
+    robot, or another one, holds the claim of the object. `heading`: where a robot with a `body` points, in radians to
+    the left of this one's heading; 0 for other objects. `fields.radius_m`: an additional field of an agent's report or
+    of a robot's pose, or 0 for an object without it."""
     kinds: tuple[str, ...] = ()
     """The classes that count; default: all, including the robot itself unless it has a `body`."""
     range_m: Annotated[float, Meta(ge=0.5, le=100)] | None = None

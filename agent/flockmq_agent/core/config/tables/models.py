@@ -45,6 +45,7 @@ class ModelConfig(ConfigTable, frozen=True):
     runs immediately when something changes in the area that its inputs cover, unless the next pose is due within
     150 ms and no `[[command]]` takes the results. It runs about ten times a second if the device has no poses, if the
     robot moves with fewer than two poses a second, or if a `[[command]]` takes the results and poses are rarer.
+    Each new reading among its other inputs causes a run too. To avoid that, put such values into the pose.
 
     A scikit-learn encoder gives no result on an unknown category, unless it was made with `handle_unknown`.
     """
