@@ -1,5 +1,6 @@
 """Broadcast trees: each device receives one copy, and a broken tree is repaired quickly."""
 
+from itertools import pairwise
 from random import Random
 
 import pytest
@@ -8,6 +9,7 @@ from flockmq_broker.mesh.limits import MS, STREAMS_MAX, WORK_GRAFT, WORK_MAX
 from flockmq_broker.mesh.wire.control import GraftPrune, IHave, encode_control
 from flockmq_broker.mesh.wire.frame import encode_frame
 from sim.network import Network
+from sim.path import PathConditions
 
 RELIABLE = {"qos": 1, "priority": 2}
 BEST_EFFORT = {"qos": 0, "priority": 3}
@@ -207,6 +209,34 @@ def test_first_duplicate_is_answered_with_a_prune():
     network.publish("a", "t", b"1", **RELIABLE)
     network.run(200)
     assert counted(network, "prunes") - prunes == 2  # b and c have pushed it to each other
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("fails_after_ms", [425, *range(50, 950, 150)])
+def test_duplicate_on_its_way_does_not_undo_a_graft(fails_after_ms):
+    """The relay a fails just after a slow second path has come up, on which duplicates still travel."""
+
+    def publish(step):
+        network.publish("o", "reading", b"%d" % step, lifetime_ms=2_500, **BEST_EFFORT)
+        if step % 3 == 0:
+            network.publish("o", "event", b"", **RELIABLE)
+        network.after(100, publish, step + 1)
+
+    network = Network("oabx", [("o", "a"), ("a", "x"), ("o", "b"), ("b", "x")], latency_ms=(2, 3))
+    for ends in "bx", "xb":
+        network.path(*ends).conditions = PathConditions(150, 2)
+    network.run(4_000)
+    publish(0)
+    network.run(1_000)
+    network.partition([("b", "x")])
+    network.run(100)
+    network.heal()
+    network.run(fails_after_ms)
+    network.kill("a")
+    network.run(3_000)
+    steps = sorted(int(payload) for payload in network.payloads("x") if payload)
+    assert steps[-1] > 35
+    assert max(later - earlier for earlier, later in pairwise(steps)) <= 5
 
 
 def test_pruning_unknown_origins_takes_no_memory():
