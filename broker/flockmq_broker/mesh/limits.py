@@ -123,10 +123,10 @@ obsolete bundles that it keeps, and those not yet deleted."""
 STORED_BUNDLES_MAX: Final = 3 * LOG_BUNDLES_MAX
 """The most bundles on disk. The limit applies separately to own and to relayed bundles."""
 OWN_STORED_BYTES: Final = 1024 * 1024
-"""Bytes of own bundles per lane that stay on disk although neighbours have them, in case the neighbours restart. About
+"""Bytes of own bundles per lane that stay on disk although all devices have them, in case those lose power. About
 6,000 obstacle updates, which a boot has to decode. An estimate, not measured."""
 OWN_STORED_BUNDLES: Final = 1_024
-"""The number of own bundles per lane that stay on disk although neighbours have them, in case those restart."""
+"""The number of own bundles per lane that stay on disk although all devices have them, in case those lose power."""
 NEWEST_ORIGIN_BYTES_MAX: Final = 4 * 1024 * 1024
 """Memory for the newest events of one device's obstacles, including removed ones: about 2,500 small events, where a
 world holds 560 of each device."""

@@ -290,7 +290,7 @@ def test_bundles_held_only_in_memory_of_a_neighbour_survive_restart_of_both():
 @pytest.mark.slow
 @pytest.mark.interpreted
 def test_own_bundles_that_neighbours_hold_are_deleted_from_disk_beyond_the_limit(monkeypatch):
-    monkeypatch.setattr("flockmq_broker.mesh.dispatch.control_handler.OWN_STORED_BUNDLES", 8)
+    monkeypatch.setattr("flockmq_broker.mesh.delivery.log_writer.OWN_STORED_BUNDLES", 8)
     network = Network("ab", [("a", "b")])
     network.run(4_000)
     publish_all(network, "a", numbered(50), 5_000)

@@ -2,20 +2,29 @@
 
 The log (`log.py`) is in memory. This device's own bundles are always stored too, and those of other devices only if the
 relay log is on disk. `lifecycle/restore.py` reads them back.
+
+Other devices may hold a bundle in memory only, and a night empties all memories. So an own bundle stays on disk until
+every known device has it, or the log evicts it. Only a neighbour's digests prove what a device has. An origin that is
+not linked to all others therefore keeps its whole share of the log.
 """
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.events import OwnBundle, RelayedBundle
+from flockmq_broker.mesh.limits import OWN_STORED_BUNDLES, OWN_STORED_BYTES, STREAMS_MAX
+from flockmq_broker.mesh.tables.departures import is_unnamed_program
+from flockmq_broker.mesh.tables.newest_events import EVENTS_LANE
 from flockmq_broker.mesh.wire.bundle import START, URGENT_PRIORITY
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import MeshChanges, RestoredState
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.tables.log import EncodedBundle
-    from flockmq_broker.mesh.wire.bundle import Stream
+    from flockmq_broker.mesh.wire.bundle import Position, Stream
+    from flockmq_broker.mesh.wire.control import Hello
 
 
 class LogWriter:
@@ -27,6 +36,8 @@ class LogWriter:
         """Whether the bundles of other devices are stored on disk too."""
         self._all_devices_alive = False
         """Whether all devices of the fleet are known to be present."""
+        self._neighbours: dict[str, None] = dict.fromkeys(restored.heard)
+        """The devices that this one has met, which need not have published anything."""
         self._own_dropped = restored.own_held
         """By lane: the position up to which this device had deleted its bundles from the disk before the start."""
         self._unawaited_own = 0
@@ -53,6 +64,47 @@ class LogWriter:
         self._unawaited_own += may_sync_later
         state.changes.own.append(
             OwnBundle(stored.header.lane, stored.position, stored.head, stored.body)
+        )
+
+    def on_hello(self, hello: Hello) -> None:
+        """Note a neighbour for which own bundles are kept. A program has no session that outlasts its link."""
+        if not hello.is_program:
+            self._neighbours[hello.device] = None
+            if len(self._neighbours) > STREAMS_MAX:
+                del self._neighbours[next(iter(self._neighbours))]
+
+    def release_own(self, stream: Stream, replicated: Position, now_ns: int) -> None:
+        """Delete the stored bundles of an own stream that nobody needs. A neighbour has them up to `replicated`.
+
+        The newest ones stay anyway, since a power cut can take the last seconds from the neighbours' disks.
+        """
+        state = self._state
+        upto = min(replicated, state.log.tail_start(stream, OWN_STORED_BYTES, OWN_STORED_BUNDLES))
+        if upto > START:
+            evicted = state.log.low_water_marks.get(stream, START)
+            upto = min(upto, max(evicted, self._position_of_all(stream, upto, now_ns)))
+        if upto > START:
+            state.changes.own_held[stream[1]] = upto
+            if stream[1] == EVENTS_LANE:
+                state.newest_events.store_own(upto, state.clock, state.changes)
+
+    def _position_of_all(self, stream: Stream, upto: Position, now_ns: int) -> Position:
+        """Return the position that every known device has reached in a stream, or `upto` if that is lower."""
+        state, streams = self._state, self._state.streams
+        origins = (origin for origin, _ in chain(streams.reliable, streams.best_effort))
+        for device in chain(self._neighbours, origins):
+            if (peer := state.peers.get(device)) is not None:
+                upto = min(upto, peer.progress.entries.get(stream, (START, START))[0])
+            elif device != state.device and not self._has_left(device, now_ns):
+                return START
+        return upto
+
+    def _has_left(self, name: str, now_ns: int) -> bool:
+        """Return whether an origin will not return: it is a program, or a device that the fleet no longer lists."""
+        state = self._state
+        return is_unnamed_program(name) or (
+            self._all_devices_alive
+            and state.departures.is_long_silent(name, state.clock.read(now_ns))
         )
 
     def store_fetched(self, stored: EncodedBundle) -> None:
@@ -95,7 +147,7 @@ class LogWriter:
         return unawaited == len(changes.own)
 
     def set_all_devices_alive(self, *, are_alive: bool) -> None:
-        """Apply the log's quota for each stream only while every device of the fleet is alive."""
+        """Set whether every device of the fleet is alive. Only then does the log's quota for each stream apply."""
         self._all_devices_alive = are_alive
 
     def _trim(self, stream: Stream) -> None:

@@ -79,6 +79,10 @@ class Departures:
         names = self._forgotten.names
         return bool(names) and all(names[bit >> 3] >> (bit & 7) & 1 for bit in _bits(origin, names))
 
+    def is_long_silent(self, origin: str, clock: int) -> bool:
+        """Return whether an origin's last activity is older than the tombstone horizon."""
+        return origin in self.activity and max(self.activity[origin]) < horizon_of(clock)
+
     def may_be_repeat(self, header: Header) -> bool:
         """Return whether a reliable bundle may have been delivered before its origin was forgotten."""
         return header.clock <= self._forgotten.upto and self.may_have_forgotten(header.origin)
@@ -102,7 +106,7 @@ class Departures:
         for origin in streams:
             last = max(self.activity[origin])
             if last < clock - (ORIGIN_SILENT_MIN_MS << LOGICAL_BITS):
-                silent.append((not _is_program(origin), last, origin))
+                silent.append((not is_unnamed_program(origin), last, origin))
         chosen, excess = [], _excess(total)
         self._horizon = horizon_of(clock)
         for has_own_name, last, origin in sorted(silent):
@@ -135,6 +139,7 @@ def _bits(origin: str, names: bytes) -> list[int]:
     return [(number >> shift) % (8 * len(names)) for shift in _HASH_SHIFTS]
 
 
-def _is_program(origin: str) -> bool:
+def is_unnamed_program(origin: str) -> bool:
+    """Return whether an origin is a program that has drawn a name for one run."""
     digits = origin.removeprefix(PROGRAM_PREFIX)
     return digits != origin and len(digits) == 8 and _HEXADECIMAL.issuperset(digits)

@@ -44,7 +44,7 @@ def restart_all(network):
 
 @pytest.fixture
 def short_tail(monkeypatch):
-    for module in "dispatch.control_handler", "delivery.previews":
+    for module in "delivery.log_writer", "delivery.previews":
         monkeypatch.setattr(f"flockmq_broker.mesh.{module}.OWN_STORED_BUNDLES", 8)
 
 

@@ -181,7 +181,7 @@ def test_bundles_that_the_origin_sent_and_forgot_leave_the_totals_equal():
 
 @pytest.mark.interpreted
 def test_messages_that_come_late_are_subtracted(monkeypatch):
-    monkeypatch.setattr("flockmq_broker.mesh.dispatch.control_handler.OWN_STORED_BUNDLES", 2)
+    monkeypatch.setattr("flockmq_broker.mesh.delivery.log_writer.OWN_STORED_BUNDLES", 2)
     network = in_a_row(3)
     miss(network, lambda: publish_bundles(network, 10, 20, 4, 5))
     network.restart("a")

@@ -37,7 +37,7 @@ def turn(meshes, stores, now_ns):
 @pytest.mark.parametrize("name", ["origin", "relay"])
 def test_superseded_counts_displace_no_stored_order(tmp_path, monkeypatch, name):
     monkeypatch.setattr(log, "OBSOLETE_BUNDLES_MAX", 2)
-    monkeypatch.setattr("flockmq_broker.mesh.dispatch.control_handler.OWN_STORED_BUNDLES", 10)
+    monkeypatch.setattr("flockmq_broker.mesh.delivery.log_writer.OWN_STORED_BUNDLES", 10)
     for table in (mesh_table, relay):
         monkeypatch.setattr(table, "STORED_BUNDLES_MAX", 40)
     stores = {each: Store(tmp_path / each, relay_log_on_disk=True) for each in ("origin", "relay")}
