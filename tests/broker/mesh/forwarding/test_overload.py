@@ -25,12 +25,14 @@ def test_cpu_starved_rovers_send_less_than_50_percent_more():
     quick.run(4_000)
     starved.run(10_000)
     assert starved.measure_kb_s(5_000) < 1.5 * quick.measure_kb_s(2_000)
+    # On real processes, each graft costs CPU time and so causes more. Allow two for each rover in each other's tree.
+    assert total(starved, "grafts") < 2 * 10 * 9
 
 
 @pytest.mark.long
 @pytest.mark.interpreted
 def test_waiting_for_queues_saves_starved_rovers_a_quarter_of_their_grafts(monkeypatch):
-    """On real processes, each graft costs CPU time and so causes more. Their number varies fourfold with the seed."""
+    """The number of grafts varies twofold with the seed."""
 
     def grafts(seed):
         swarm = LoadedSwarm(10, STARVED, seed)
@@ -39,7 +41,7 @@ def test_waiting_for_queues_saves_starved_rovers_a_quarter_of_their_grafts(monke
 
     seeds = range(1, 9)
     patient = sum(map(grafts, seeds))
-    assert patient / len(seeds) < 3 * 10 * 9  # three for each rover in each other's tree
+    assert patient / len(seeds) < 2 * 10 * 9
     monkeypatch.setattr(tree, "QUEUEING_FACTOR", 0)
     assert patient < 0.75 * sum(map(grafts, seeds))
 

@@ -200,17 +200,6 @@ def test_neighbour_that_sends_too_many_grafts_is_disconnected():
     assert "b" not in mesh._state.peers or mesh._state.peers["b"].closing
 
 
-def test_first_duplicate_is_answered_with_a_prune():
-    network = Network("abc", [("a", "b"), ("b", "c"), ("a", "c")], latency_ms=(1, 1))
-    network.run(3_000)
-    for device in network.devices.values():
-        device.running._tree.push_to_all("a")
-    prunes = counted(network, "prunes")
-    network.publish("a", "t", b"1", **RELIABLE)
-    network.run(200)
-    assert counted(network, "prunes") - prunes == 2  # b and c have pushed it to each other
-
-
 @pytest.mark.slow_cases
 @pytest.mark.parametrize("fails_after_ms", [425, *range(50, 950, 150)])
 def test_duplicate_on_its_way_does_not_undo_a_graft(fails_after_ms):

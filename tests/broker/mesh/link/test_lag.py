@@ -2,7 +2,6 @@
 
 import math
 from itertools import combinations
-from statistics import median
 
 import pytest
 
@@ -148,15 +147,11 @@ def test_nine_slow_rovers_send_less_and_recover_within_five_seconds(share, p99_m
 @pytest.mark.slow
 @pytest.mark.parametrize("slow", [slice(1), pytest.param(slice(8, 9), marks=pytest.mark.long)])
 def test_one_slow_rover_does_not_delay_the_others(slow):
-    delays_ms = []
     for seed in range(1, 6):
         rovers, before, short, _ = throttle(9, slow, 1 / 3, seed)
         assert short.kb_s < before.kb_s
         assert short.p99_ms(among={*rovers.names} - {*rovers.names[slow]}) < 20
-        delays_ms.append(short.p99_ms())
-    # The slow rover's own delay varies threefold with the seed.
-    assert median(delays_ms) < 1_000
-    assert max(delays_ms) < 1_500  # as when all nine are this slow
+        assert short.p99_ms() < 1_000
 
 
 @pytest.mark.slow
