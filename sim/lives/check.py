@@ -96,7 +96,6 @@ async def _settle(fleet: Fleet, kinds: Collection[str], *, is_final: bool) -> li
         elif not is_final:
             return []
         elif round(now_s - unwell_s) >= QUIET_S:
-            FleetChecker(fleet).count_loss_reports()
             for each, limit in findings:
                 ledger.tell(f"{LIMIT}{limit}: {each.key}: {each.text}")
                 ledger.counts[LIMIT + limit] = 1

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from itertools import product
 from math import inf
@@ -14,13 +13,10 @@ from sim.lives.finding import Finding
 from sim.lives.fleet import DAY_S
 from sim.lives.programs import is_open
 from sim.lives.view import (
-    STAMPED_KINDS,
     Key,
     alerts,
     disagreements,
     is_named,
-    lost_write_reports,
-    name_in_reports,
     placed_obstacles,
     reading_ages_s,
     topic_of,
@@ -35,15 +31,13 @@ if TYPE_CHECKING:
     from sim.lives.fleet import Fleet
     from sim.lives.write import Write
 
-__all__ = ["AGE_ERROR_S", "FALSE_LOSS", "REPORTED_LOSS", "FleetChecker"]
+__all__ = ["AGE_ERROR_S", "FleetChecker"]
 
 AGE_ERROR_S: Final = 3.0
 """By how much a reading's age may be wrong: the time that it may spend on its way."""
 AHEAD_S: Final = 70.0
 """How far in the future a stamp must be for the status to name its topic: a minute, and the time for a report."""
 CHARACTERS_SHOWN: Final = 110
-REPORTED_LOSS: Final = "lost writes that were reported"
-FALSE_LOSS: Final = "false alarms of a lost write"
 
 
 class FleetChecker:
@@ -114,22 +108,6 @@ class FleetChecker:
                     text = f"{board.name} shows {value}, which {write} had replaced"
                     shown = history.write_of(key, value)
                     yield Finding("overtaken", key, [board], text, write, shown)
-
-    def count_loss_reports(self) -> None:
-        """Count each write that its board reports as possibly lost. The alarm is false if a later write has won."""
-        history, counts = self._history, self._fleet.ledger.counts
-        for board, view in self._views.items():
-            named = set(re.split(r"[ ,:]+", " ".join(board.read(lost_write_reports))))
-            for key, writes in history.writes.items():
-                own = [write for write in writes if write.device == board.name]
-                if key.kind not in STAMPED_KINDS or name_in_reports(key) not in named or not own:
-                    continue
-                if own[-1] not in history.reported:
-                    history.reported.add(own[-1])
-                    shown = history.write_of(key, view.get(key))
-                    is_false = shown is not None and shown.order >= own[-1].order
-                    counts[name := FALSE_LOSS if is_false else REPORTED_LOSS] += 1
-                    self._fleet.ledger.tell(f"{name}: {key}: {own[-1]}")
 
     def _newest_held(self, key: Key) -> Write | None:
         """Return the newest write that the disk of a running device has."""

@@ -11,19 +11,19 @@ import json
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from sim.lives.agents import SetOperation
+from sim.lives.agents import SetOperation, SharedReport
 from sim.lives.board import CLOCK_UNSTORED_S
 from sim.lives.finding import Finding
 from sim.lives.fleet import DAY_S
-from sim.lives.seasons import BREAKS_S, NIGHT_S, SeasonStep
+from sim.lives.nights import NIGHT_S
+from sim.lives.seasons import BREAKS_S, SeasonStep
 from sim.lives.steps import HELD_S
 from sim.lives.view import (
     OBSTACLE_SPACING_M,
     SET_COUNTERS,
     SET_UNIT,
     Key,
-    lost_write_reports,
-    name_in_reports,
+    placed_obstacles,
     written_values,
 )
 
@@ -33,8 +33,10 @@ if TYPE_CHECKING:
 
 __all__ = ["FIELD_DAYS", "FieldDay"]
 
-FIELD_DAYS: Final = "latecomer", "herald", "barn", "duel", "expiry", "shelf", "homecoming"
-"""Each is a method of `FieldDay`. The last one can only end a season, since a restart would forget its reports."""
+FIELD_DAYS: Final = (
+    "dawn", "latecomer", "herald", "barn", "duel", "expiry", "lapse", "shelf", "homecoming",
+)  # fmt: skip
+"""Each is a method of `FieldDay`. Every season has the first one."""
 LATER_S: Final = 1.5
 """The pause that makes a write clearly the later one, since clocks within half a second count as equal."""
 LATER_AFTER_BOOT_S: Final = CLOCK_UNSTORED_S + LATER_S
@@ -46,6 +48,50 @@ HOUR_S: Final = 3_600
 
 class FieldDay(SeasonStep):
     """One scripted day, for a swarm of at least three boards."""
+
+    async def _dawn(self) -> None:
+        """One board works late. In the morning another starts first, and its writes to the same keys must win."""
+        fleet, (late, early, *others) = self._fleet, await self._cast()
+        keys = [
+            self._key("record", "plan/goal"),
+            self._key("retained", "spray"),
+            self._key("total", "stock/set"),
+        ]
+        fleet.history.ordered_keys.update(keys)
+        company = others[: self._pick([0, 1])]
+        for board in early, *company:
+            await self._switch_off(board)
+        await self._work_for(self._pick([600, 2 * HOUR_S]))
+        await self._write_all(late, keys)
+        await self._take_break(NIGHT_S)
+
+        for board in early, *company:
+            await self._start(board)
+        report = await self._write_all(early, keys)
+        if self._pick([False, False, True]):
+            self._tell(f"the process of {early.name} is killed")
+            await early.end("kill")
+            await self._start(early)
+        await self._gather()
+        await fleet.wait(HELD_S)
+        for board in fleet.running:
+            shown = board.read(written_values)
+            for write in (fleet.history.writes[key][-1] for key in keys):
+                if shown.get(write.key) != write.value:
+                    self._find("lost", write, board, "shows last night's value")
+            if report.value not in board.read(placed_obstacles)["list"]:
+                self._find("lost", report, board, "shows last night's position")
+
+    async def _lapse(self) -> None:
+        """A rover is off for a night while the others run. It must not keep a record that they have expired."""
+        rover, *_ = boards = await self._cast()
+        key = self._key("record", "sightings/walker")
+        ended = await self._write(self._pick(boards), key, ttl_s=HOUR_S)
+        await self._fleet.wait(STORED_S)
+        await self._switch_off(rover)
+        await self._work_for(NIGHT_S)
+        await self._gather()
+        self._expect_gone([ended])
 
     async def _latecomer(self, *, gets_time: bool = False) -> None:
         """A booting rover's agent undoes yesterday's work. Before they link, the base writes to the same names.
@@ -187,8 +233,7 @@ class FieldDay(SeasonStep):
     async def _homecoming(self) -> None:
         """The base has the time, and writes. Later a rover boots in the field, writes the same keys, and comes home.
 
-        If it was alone, its record and its retained value must win. Otherwise the next check demands their report, but
-        what its companion has simply replaced must not be reported.
+        Its writes must win, and so must those with which its companion has replaced some of them.
         """
         fleet, (base, rover, companion, *_) = self._fleet, await self._cast()
         await self._take_break(NIGHT_S)
@@ -206,21 +251,17 @@ class FieldDay(SeasonStep):
         await fleet.wait(STORED_S)
         for key in keys:
             await self._write(rover, key)
-        replaced = []
+        fleet.history.ordered_keys.update(keys)
         if companion in travellers:
             for key in self._key("record", "jobs/dig"), self._key("total", "laps/set"):
-                replaced.append(await self._write(rover, key))
+                fleet.history.ordered_keys.add(key)
+                await self._write(rover, key)
                 await fleet.wait(LATER_S)
                 await self._write(companion, key)
-        else:
-            fleet.history.ordered_keys.update(redated)
         if self._pick([True, False]):
             await self._ntp(rover)
         await self._meet()
         await fleet.wait(STORED_S)
-        for write in replaced:
-            if any(name_in_reports(write.key) in text for text in rover.read(lost_write_reports)):
-                self._find("false", write, rover, "reports an ordinary replacement")
 
     # Boards and time.
 
@@ -270,6 +311,21 @@ class FieldDay(SeasonStep):
             await self._operate(board, write, _operation_for(write))
         return self._fleet.history.writes[key][-1]
 
+    async def _write_all(self, board: Board, keys: list[Key]) -> Write:
+        """Give the keys new values, and move the day's shared obstacle. Return that report."""
+        fleet = self._fleet
+        for key in keys:
+            await self._write(board, key)
+        key, shown = self._obstacle_key(board, "trailer"), board.read(written_values)
+        report = self._record(board, key, fleet.next_number(), ttl_s=HOUR_S)
+        observed = frozenset(each for key, each in shown.items() if key.kind == "obstacle")
+        fleet.history.shared_reports[key.name.partition("/")[2]].append(
+            SharedReport(report, observed)
+        )
+        await self._operate(board, report, _operation_for(report, is_shared=True))
+        await fleet.wait(STORED_S)
+        return report
+
     async def _write_with_lifetime(self, board: Board, name: str, ttl_s: float) -> list[Write]:
         keys = self._obstacle_key(board, name), self._key("record", f"sightings/{name}")
         return [await self._write(board, key, ttl_s=ttl_s) for key in keys]
@@ -311,13 +367,13 @@ class FieldDay(SeasonStep):
         self._fleet.passing_findings.append(finding)
 
 
-def _operation_for(write: Write) -> tuple[str, bytes]:
+def _operation_for(write: Write, *, is_shared: bool = False) -> tuple[str, bytes]:
     """Return the topic and the payload with which an agent makes a write."""
     key, number = write.key, write.value
     lifetime = {} if write.ttl_s == inf else {"ttl_s": write.ttl_s}
     if number is None:
         return f"table/{key.name}/remove", b""
-    report = {"kind": "person", "x_m": number * OBSTACLE_SPACING_M, "y_m": 0}
+    report = {"kind": "person", "x_m": number * OBSTACLE_SPACING_M, "y_m": 0, "shared": is_shared}
     topic, value = {
         "record": (f"table/{key.name}/put", {"number": number, **lifetime}),
         "obstacle": (f"obstacle/{key.name.partition('/')[2]}/report", {**report, **lifetime}),

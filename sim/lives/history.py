@@ -37,8 +37,6 @@ class History:
         """When more topics were deleted than a map holds tombstones, and what all disks and backups had then."""
         self.evicted: set[Write] = set()
         """The readings that their origin has dropped from a full table. The others then drop them too."""
-        self.reported: set[Write] = set()
-        """The writes that a status has named as possibly lost."""
         self.ordered_keys: set[Key] = set()
         """The keys whose writers could know the order of their writes, so that no wrong clock excuses another."""
         self.settled_alerts: dict[Key, Alert] = {}

@@ -18,9 +18,6 @@ from sim.lives.clocks import ClockRecord
 from sim.lives.fleet import TEN_DAYS_S
 from sim.lives.view import (
     Key,
-    is_named,
-    lost_write_reports,
-    name_in_reports,
     status_incarnations,
     whole_view,
     written_values,
@@ -69,7 +66,10 @@ class _WriteCase(NamedTuple):
         is_in_memory = any(
             write.value in each.reader.received_in_connection for each in fleet.running
         )
-        return was_passed_on and not is_in_memory and self._was_reported()
+        origin = self._origin
+        is_at_origin = origin.is_running and write in origin.holdings
+        must_be_kept = is_at_origin and [each.name for each in fleet.releases] == [PRESENT]
+        return was_passed_on and not (is_in_memory or must_be_kept) and self._was_reported()
 
     def was_missing_for_ten_days(self) -> bool:
         write = self.write
@@ -114,26 +114,19 @@ class _WriteCase(NamedTuple):
     def follows_clock_ahead(self) -> bool:
         return self.write.clock_error_s >= 0 and bool(self._older_winners())
 
-    def has_early_date_and_report(self) -> bool:
-        write, origin = self.write, self._origin
-        if write.clock_error_s >= 0 or not origin.is_running or not self._older_winners():
-            return False
-        return is_named(name_in_reports(write.key), origin.read(lost_write_reports))
+    def has_lost_its_date(self) -> bool:
+        return self.write.clock_error_s < 0 and not all(map(self._must_beat, self._older_winners()))
 
-    def has_early_date_unnoticed(self) -> bool:
-        return self.write.clock_error_s < 0 and not all(
-            map(self._needs_report, self._older_winners())
-        )
-
-    def _needs_report(self, winner: Write) -> bool:
-        """Return whether the process that wrote still runs, and can know that the winner is dated before its write."""
-        write, origin = self.write, self._origin
-        _, latest_s = self.fleet.history.stamp_bounds_s(winner)
+    def _must_beat(self, winner: Write) -> bool:
+        """Return whether the boot that wrote still runs, and the winner is older and not dated ahead."""
+        write, fleet = self.write, self.fleet
+        _, latest_s = fleet.history.stamp_bounds_s(winner)
         return (
-            origin.is_running
-            and origin.started_s <= write.at_s
-            and origin.release.name == PRESENT
+            self._origin.is_running
+            and all(boot_s <= write.at_s for boot_s in self._origin.clock.boots_s)
+            and [each.name for each in fleet.releases] == [PRESENT]
             and write.can_notice_lag
+            and self._origin.lost_state_s < write.at_s
             and latest_s < write.at_s - STAMP_ERROR_S
         )
 
@@ -308,9 +301,12 @@ class _Case(NamedTuple):
     def is_lifetime_resumed(self) -> bool:
         """Return whether a lifetime has ended, but would not have without the breaks that a clock has missed.
 
-        A device remembers the true ends of its own obstacles across restarts, but not those of records.
+        A device remembers the true ends of its own obstacles across restarts, but not those of records. A record ends
+        on all boards once it has ended on one.
         """
         now_s = self.fleet.ledger.now()
+        if self.finding.key.kind == "record" and self.finding.boards != self.fleet.running:
+            return False
         return any(
             write.may_be_absent(now_s) and not write.is_overdue(now_s - missed_s)
             for write, board in self._stored_copies()
@@ -365,7 +361,7 @@ _OF_WRITES: Final[dict[str, tuple[frozenset[str], Callable[[_WriteCase], bool]]]
         _checks("order", "lost"),
         _WriteCase.precedes_joining,
     ),
-    "all devices that had a reported message have restarted": (
+    "a reported message's origin is away or has lost it, and all others have restarted": (
         _checks("order", "lost"),
         _WriteCase.was_only_in_memory,
     ),
@@ -393,13 +389,9 @@ _OF_WRITES: Final[dict[str, tuple[frozenset[str], Callable[[_WriteCase], bool]]]
         _checks("retained record total", "lost back"),
         _WriteCase.follows_clock_ahead,
     ),
-    "a write has lost by its early date, and the status names it": (
+    "a write has an early date, and its board has lost power since or cannot tell": (
         _checks("retained record total", "lost back"),
-        _WriteCase.has_early_date_and_report,
-    ),
-    "a write has lost by its early date, and its device has restarted or cannot tell": (
-        _checks("retained record total", "lost back"),
-        _WriteCase.has_early_date_unnoticed,
+        _WriteCase.has_lost_its_date,
     ),
     "a lost disk's report of an obstacle has the higher version": (
         _checks("obstacle", "lost back overdue"),
@@ -459,9 +451,7 @@ _OF_FINDINGS: Final[dict[str, tuple[frozenset[str], Callable[[_Case], bool]]]] =
         _Case.is_lifetime_misdated,
     ),
     "a board without a real-time clock has resumed a lifetime": (
-        _checks("record obstacle", "overdue")
-        | {"record-unreported"}
-        | _checks("topic", "differs unreported"),
+        _checks("record obstacle", "overdue"),
         _Case.is_lifetime_resumed,
     ),
     "the step `defect` makes a board drop the value": (

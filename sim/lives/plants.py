@@ -26,17 +26,20 @@ from flockmq_agent.world.floor import shared_obstacles
 from flockmq_agent.world.kinds import counters
 from flockmq_broker.mesh.clocks.clock import HybridClock
 from flockmq_broker.mesh.delivery import previews
+from flockmq_broker.mesh.delivery.log_writer import LogWriter
 from flockmq_broker.mesh.dispatch.control_handler import ControlHandler
 from flockmq_broker.mesh.limits import CLOCK_SAVED_MS
 from flockmq_broker.mesh.link.map_exchange import MapExchange
 from flockmq_broker.mesh.link.tombstone_exchange import TombstoneExchange
 from flockmq_broker.mesh.retained.early_writes import EarlyWrites
+from flockmq_broker.mesh.retained.paused_lifetimes import PausedLifetimes
 from flockmq_broker.mesh.retained.reconcile import Reconciler
 from flockmq_broker.mesh.retained_map.compacted_tombstones import CompactedTombstones
 from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
 from flockmq_broker.mesh.state import MeshState
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.tables.newest_events import NewestEvents
+from flockmq_broker.mesh.tables.write_order import WriteOrder
 from flockmq_broker.mesh.tables.write_times import WriteTimes
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from sim.faults.plants import PlantedBug, returns
@@ -223,13 +226,29 @@ PLANTS: Final = {
         "a value is redated although its device had a link when it was written",
         "barn", MeshState, "is_alone", returns(value=True), seed=1,
     ),
-    "lost-write-not-reported": PlantedBug(
-        "the status never names a value that has lost by its early date",
-        "homecoming", EarlyWrites, "lost_topics", returns(()), seed=2,
+    "early-write-not-defended": PlantedBug(
+        "a value with an early date loses to an older one",
+        "homecoming", EarlyWrites, "refuses", returns(value=False), seed=2,
     ),
-    "lost-total-not-reported": PlantedBug(
-        "the status never names a counter whose set has lost by its early date",
-        "homecoming", EarlyResets, "review", returns(None), seed=2,
+    "early-total-not-defended": PlantedBug(
+        "a counter's set with an early date loses to an older one",
+        "homecoming", EarlyResets, "redated", returns(None), seed=2,
+    ),
+    "early-report-not-defended": PlantedBug(
+        "last night's report places a shared obstacle",
+        "dawn", ReportedObstacles, "_defend", returns(value=False),
+    ),
+    "night-counts-as-nothing": PlantedBug(
+        "a device does not learn where its neighbours' clocks have resumed",
+        "dawn", WriteOrder, "on_hello", returns(value=False),
+    ),
+    "paused-lifetime-stays": PlantedBug(
+        "a rover that was off keeps a record that the fleet has expired",
+        "morning,lapse", PausedLifetimes, "shorten", returns(value=False),
+    ),
+    "nothing-kept-for-the-absent": PlantedBug(
+        "an origin deletes its messages from its disk once one neighbour has them",
+        "night", LogWriter, "_has_left", returns(value=True),
     ),
     "fleet-time-not-resumed": PlantedBug(
         "a booting device drops the fleet's time if its system clock is over a day behind",

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 from sim.lives.checker import FleetChecker
 from sim.lives.fleet import DAY_S
-from sim.lives.state_steps import StateStep
-from sim.lives.steps import CHECK
+from sim.lives.limits import limit_of
+from sim.lives.nights import NIGHT_S, Night
+from sim.lives.steps import HELD_S
+from sim.lives.view import STAMPED_KINDS
 from sim.randomness import stream
 
 if TYPE_CHECKING:
@@ -22,7 +24,7 @@ if TYPE_CHECKING:
 
     from sim.lives.board import Board
 
-__all__ = ["BREAKS_S", "NIGHT_S", "SEASON_EVENTS", "SeasonStep", "draw_season", "is_season"]
+__all__ = ["BREAKS_S", "SEASON_EVENTS", "SeasonStep", "draw_season", "is_season"]
 
 SEASON_EVENTS: Final = "morning", "ntp"
 """Each is a method of `SeasonStep`."""
@@ -32,8 +34,6 @@ WORK: Final = (
     "withdraw", "contest",
 )  # fmt: skip
 FIELD_DAYS_IN_SEASON: Final = 3
-LAST_DAY_SHARE: Final = 0.5
-NIGHT_S: Final = 14 * 3_600
 BREAKS_S: Final = 300, NIGHT_S, NIGHT_S, 3 * DAY_S
 """For how long a swarm is off: to change its batteries, for a night, or for a weekend."""
 NTP_SHARE: Final = 0.25
@@ -49,21 +49,17 @@ def is_season(seed: int) -> bool:
     return seed % 4 == 1
 
 
-def draw_season(seed: int, field_days: Sequence[str], last_day: str) -> list[str]:
-    """Return the names of a season's steps: some of the scripted days, with random events and work between them.
-
-    Some end with `last_day`. A check precedes it, since its reboots would excuse missing reports.
-    """
+def draw_season(seed: int, field_days: Sequence[str]) -> list[str]:
+    """Return the names of a season's steps: the first scripted day and some others, with events and work between."""
     random, kinds = stream(seed, "season"), ["morning"]
-    for day in random.sample(field_days, FIELD_DAYS_IN_SEASON):
+    days = [field_days[0], *random.sample(field_days[1:], FIELD_DAYS_IN_SEASON)]
+    for day in random.sample(days, len(days)):
         kinds += [day, *random.choices(WORK, k=3)]
         kinds += [random.choice(EVENTS), *random.choices(WORK, k=3)]
-    if random.random() < LAST_DAY_SHARE:
-        kinds += [CHECK, last_day]
     return [f"{kind}.{number}" for number, kind in enumerate(kinds, 1)]
 
 
-class SeasonStep(StateStep):
+class SeasonStep(Night):
     """One step of a season. From the first such step on, no clock runs while its board is off."""
 
     async def run(self) -> None:
@@ -75,7 +71,11 @@ class SeasonStep(StateStep):
         await super().run()
 
     async def _morning(self) -> None:
-        """All boards boot after a break, some out of range and some with a time server. Their agents write at once."""
+        """All boards boot after a break, some out of range and some with a time server. Their agents write at once.
+
+        Lost writes are noted as soon as all have met, since the next power cut would excuse them.
+        """
+        await self._evening()
         await self._take_break(self._pick(BREAKS_S))
         for board in self._shuffled():
             if self._pick([True, False]):
@@ -87,6 +87,13 @@ class SeasonStep(StateStep):
                 await action(board)
             await self._pause()
         await self._meet()
+        fleet = self._fleet
+        await fleet.wait(HELD_S)
+        fleet.passing_findings += [
+            each
+            for each in FleetChecker(fleet).findings()
+            if each.key.kind in STAMPED_KINDS and each.write and not limit_of(fleet, each)
+        ]
 
     async def _ntp(self, board: Board | None = None) -> None:
         """A board reaches a time server. One that is off gets the time during its boot, before its device starts."""
@@ -96,19 +103,6 @@ class SeasonStep(StateStep):
         await self._fleet.set_clock(board, 0)
 
     # Parts of several steps.
-
-    async def _take_break(self, seconds: float) -> None:
-        """Switch all boards off, and let time pass."""
-        FleetChecker(self._fleet).count_loss_reports()
-        for board in self._fleet.running:
-            await self._switch_off(board)
-        self._tell(f"all are off for {seconds} s")
-        self._fleet.skip_days(seconds / DAY_S)
-
-    async def _switch_off(self, board: Board) -> None:
-        how = self._pick(["stop", "power"])
-        self._tell(f"{board.name} is switched off ({how})")
-        await board.end(how, switches_off=True)
 
     async def _gather(self) -> None:
         """Start the boards that are off, and let all meet."""
@@ -125,9 +119,7 @@ class SeasonStep(StateStep):
             while not fleet.all_hear_each_other():
                 await fleet.wait(0.5)
         await fleet.wait(EXCHANGE_S)
-        checker = FleetChecker(fleet)
-        fleet.passing_findings += checker.overtaken_writes()
-        checker.count_loss_reports()
+        fleet.passing_findings += FleetChecker(fleet).overtaken_writes()
 
     def _shuffled(self) -> list[Board]:
         return self._random.sample(self._fleet.boards, len(self._fleet.boards))

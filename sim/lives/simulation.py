@@ -16,6 +16,7 @@ from sim.lives.episodes import EPISODES, Episode, draw_episode
 from sim.lives.field_days import FIELD_DAYS, FieldDay
 from sim.lives.fleet import DAY_S, Fleet, run_fleet
 from sim.lives.hazards import HAZARDS, Hazard, with_hazards
+from sim.lives.nights import NIGHT, Night
 from sim.lives.outings import OUTINGS, Outing, with_outings
 from sim.lives.plants import PLANTS
 from sim.lives.seasons import SEASON_EVENTS, draw_season, is_season
@@ -97,15 +98,16 @@ def steps_of(options: Options) -> list[str]:
     """Return the names of a life's steps."""
     draws_season = options.releases == PRESENT and is_season(options.seed)
     if options.faults == "season" or (options.faults == "swarm" and draws_season):
-        return draw_season(options.seed, FIELD_DAYS[:-1], FIELD_DAYS[-1])
+        return draw_season(options.seed, FIELD_DAYS)
     if options.faults == "swarm":
         steps = [draw_episode(options.seed), *draw_steps(options.seed)]
         if options.releases == PRESENT:
             steps = with_hazards(steps, options.seed)
         # The first check follows the episode at once, since later writes would hide what it has shown.
         steps = [steps[0], f"{CHECK}.0", *with_state_operations(steps[1:], options.seed)]
-        return with_shift(with_outings(steps, options.seed), options.seed)
-    operations = *OPERATIONS, *STATE_OPERATIONS, SHIFT
+        steps = with_shift(with_outings(steps, options.seed), options.seed)
+        return [*steps, f"{CHECK}.evening", f"{NIGHT}.0"]
+    operations = *OPERATIONS, *STATE_OPERATIONS, SHIFT, NIGHT
     known = [*EPISODES, *WRITES, *operations, *EVENTS, *HAZARDS, *OUTINGS, CHECK]
     named = chosen(options.faults, [*known, *SEASON_EVENTS, *FIELD_DAYS], "step")
     return [each if "." in each else f"{each}.{n}" for n, each in enumerate(named, 1)]
@@ -137,6 +139,8 @@ async def _live(result: Result, random: Random, fleet: Fleet) -> None:
             await Outing(fleet, seed, name).run()
         elif name.startswith((*SEASON_EVENTS, *FIELD_DAYS)):
             await FieldDay(fleet, seed, name).run()
+        elif name.startswith(NIGHT):
+            await Night(fleet, seed, name).run()
         elif name.startswith(SHIFT):
             await Shift(fleet, seed, name).run()
         elif not name.startswith(CHECK):

@@ -6,12 +6,12 @@ from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from sim.lives.check import LIMIT
-from sim.lives.checker import FALSE_LOSS, REPORTED_LOSS
 from sim.lives.episodes import EPISODES
 from sim.lives.field_days import FIELD_DAYS
 from sim.lives.fleet import DAY_S
 from sim.lives.hazards import HAZARDS
 from sim.lives.limits import LIMITS
+from sim.lives.nights import NIGHT
 from sim.lives.outings import OUTINGS
 from sim.lives.seasons import SEASON_EVENTS
 from sim.lives.shifts import SHIFT
@@ -35,7 +35,7 @@ MUST_HAPPEN: Final = [
     kind
     for kind in (*EPISODES, *WRITES, *OPERATIONS, *STATE_OPERATIONS, *EVENTS, *HAZARDS, *OUTINGS)
     if kind != "upgrade"
-] + [SHIFT, *SEASON_EVENTS, *FIELD_DAYS]
+] + [SHIFT, NIGHT, *SEASON_EVENTS, *FIELD_DAYS]
 """An upgrade needs several releases."""
 
 
@@ -68,7 +68,6 @@ def _summary(counts: Mapping[str, int]) -> Iterator[str]:
     yield f"{counts.get('days', 0)} days; lives that met each stated limit:"
     for name in LIMITS:
         yield f"{counts.get(LIMIT + name, 0):9}  {name}"
-    yield "; ".join(f"{name}: {counts.get(name, 0)}" for name in (REPORTED_LOSS, FALSE_LOSS))
 
 
 def _as_json(result: Result, wall: dict[str, Any]) -> dict[str, Any]:

@@ -33,8 +33,6 @@ __all__ = [
     "alerts",
     "disagreements",
     "is_named",
-    "lost_write_reports",
-    "name_in_reports",
     "origins_reported_missing",
     "placed_obstacles",
     "reading_ages_s",
@@ -184,18 +182,6 @@ def disagreements(device: Device) -> list[str]:
 def value_warnings(device: Device) -> list[str]:
     """Return the problems by which a device's status says that retained values may be wrong on all devices."""
     return _problems(device, "values")
-
-
-def lost_write_reports(device: Device) -> list[str]:
-    """Return the problems by which a device's status says that its own writes may have lost to older ones."""
-    return [
-        problem for problem in value_warnings(device) if f": {device.node.device} wrote " in problem
-    ]
-
-
-def name_in_reports(key: Key) -> str:
-    """Return what the report of a lost write calls a key."""
-    return key.origin if key.kind == "total" else topic_of(key)
 
 
 def is_named(topic: str, problems: list[str]) -> bool:

@@ -16,7 +16,6 @@ from flockmq_broker.mesh.events import (
     ProtocolViolation,
     UndeliveredMessage,
     ValueReplaced,
-    WritesLost,
 )
 
 if TYPE_CHECKING:
@@ -59,8 +58,6 @@ class EventHandler:
                 self._subscribers.deliver_preview(event.delivery, self._broker.site)
             case ValueReplaced():
                 self._broker.on_replaced(event)
-            case WritesLost(writes):
-                self._problems.report_lost_writes(writes)
             case CloseLink():
                 self._problems.report_closed_link(event)
                 if event.outdated_release:

@@ -17,7 +17,7 @@ from flockmq_broker.node.statistics import RetainedStatistics
 from flockmq_broker.server.links.manager import LINKS_MAX
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import CloseLink, DuplicateName, Gap, Loss, LostWrite
+    from flockmq_broker.mesh.events import CloseLink, DuplicateName, Gap, Loss
     from flockmq_broker.mesh.retained_map.retained_map import RetainedMap
     from flockmq_broker.node.statistics import MissedMessages
     from flockmq_broker.storage.delivery_log.early_expiry import Correction
@@ -34,8 +34,6 @@ SAMPLED: Final = 20
 """One in this many retained topics is sampled to find the prefix that fills the map. Sorting 20,000 takes 5 ms."""
 LOG_S: Final = 60.0
 """The minimum time between warnings that the retained map is full, since a program may publish many values."""
-LOST_WRITES_LOGGED_MAX: Final = 1_000
-"""The most lost values that are logged at once. journald drops all lines of a service beyond 10,000 in 30 s."""
 
 
 class NodeProblems:
@@ -145,20 +143,6 @@ class NodeProblems:
                 f"expire early by that amount; retained values: {correction.retained}, messages that neighbours may "
                 f"still need: {correction.own}"
             )
-
-    def report_lost_writes(self, writes: list[LostWrite]) -> None:
-        """Report writes that may have lost to older ones. Only the log has their values, which may be confidential."""
-        for topic, head, size_bytes in writes[:LOST_WRITES_LOGGED_MAX]:
-            value = repr(head).removeprefix("b") if size_bytes else "a deletion"
-            rest = f" and {size_bytes - len(head)} more bytes" if size_bytes > len(head) else ""
-            logger.warning(
-                "%s: the replaced write to %s was %s%s", self._device, topic, value, rest
-            )
-        others = f" and {len(writes) - 1} more" if len(writes) > 1 else ""
-        self.report(
-            f"an older write may have replaced a newer one on {writes[0].topic}{others}, because this device's clock "
-            "was behind; check these values, and write them again"
-        )
 
     def log_dropped_values(self, count: int) -> None:
         """Log how many stored values were dropped because the fleet forbids them, e.g. after the first enrolment.

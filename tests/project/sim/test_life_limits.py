@@ -48,7 +48,6 @@ class Scene:
             "alerts": self.alerts,
             "placed_obstacles": self.placed,
             "value_warnings": self.warnings,
-            "lost_write_reports": self.warnings,
             "status_incarnations": self.starts,
             "disagreements": [f"they differ on {DOOR.name} and 9 more"] * self._differ(),
         }[reader.__name__]
@@ -183,7 +182,7 @@ def test_no_clock_excuses_a_value_that_was_replaced_over_several_hops(s):
 @scene
 def test_no_clock_excuses_the_earlier_write_if_the_writers_could_know_the_order(s):
     s.show(s.write(s.a, CELL, 1, ago_s=100))
-    s.b.started_s = NOW_S
+    s.b.clock.boots_s.append(NOW_S)
     s.write(s.b, CELL, 2, ago_s=90, error_s=-DAY_S)
     assert not s.violations()
     s.history.ordered_keys.add(CELL)
@@ -249,7 +248,7 @@ def test_deletion_with_a_stamp_from_the_future_is_named_for_a_day(s):
 
 @scene
 def test_misdated_write_loses_only_against_writes_within_its_lag(s):
-    s.b.started_s = NOW_S
+    s.b.clock.boots_s.append(NOW_S)
     s.show(s.write(s.a, MODE, 1, ago_s=1_000))
     s.write(s.b, MODE, 2, ago_s=410, error_s=-600)
     assert not s.violations()
@@ -259,7 +258,7 @@ def test_misdated_write_loses_only_against_writes_within_its_lag(s):
 
 @scene
 def test_misdated_write_does_not_hide_the_loss_of_another(s):
-    s.b.started_s = NOW_S
+    s.b.clock.boots_s.append(NOW_S)
     s.show(s.write(s.a, MODE, 1, ago_s=100))
     s.write(s.c, MODE, 2, ago_s=90)
     s.write(s.b, MODE, 3, ago_s=80, error_s=-600)
@@ -267,15 +266,12 @@ def test_misdated_write_does_not_hide_the_loss_of_another(s):
 
 
 @scene
-def test_loss_by_an_early_date_needs_a_report_until_the_writer_restarts(s):
+def test_early_date_excuses_a_loss_only_after_the_writer_has_lost_power(s):
     s.show(s.write(s.a, MODE, 1, ago_s=100))
     s.write(s.b, MODE, 2, ago_s=90, error_s=-600)
-    s.warnings.append("an older write may have replaced a newer one on kept/other")
-    assert s.violations() == {"retained-lost"}
-    s.warnings.append(f"an older write may have replaced a newer one on {MODE.name}")
-    assert not s.violations()
-    s.warnings.clear()
     s.b.started_s = NOW_S - 80
+    assert s.violations() == {"retained-lost"}
+    s.b.clock.boots_s.append(NOW_S - 80)
     assert not s.violations()
 
 

@@ -109,7 +109,9 @@ def test_order_that_no_device_has_any_longer_is_within_a_limit_only_once_it_is_r
             await each.start()
         assert limits() == [""]
         await fleet.wait(30)
-        assert limits() == ["all devices that had a reported message have restarted"]
+        assert limits() == [
+            "a reported message's origin is away or has lost it, and all others have restarted"
+        ]
 
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
@@ -156,10 +158,12 @@ def test_lives_that_once_lost_writes_pass(life, monkeypatch):
 @pytest.mark.parametrize(
     "day",
     [
+        pytest.param("dawn", marks=pytest.mark.slow),
         pytest.param("latecomer", marks=pytest.mark.slow),
         pytest.param("barn", marks=pytest.mark.slow),
         pytest.param("expiry", marks=pytest.mark.slow),
         pytest.param("duel", marks=pytest.mark.long),
+        pytest.param("lapse", marks=pytest.mark.long),
         pytest.param("shelf", marks=pytest.mark.long),
     ],
 )

@@ -8,7 +8,7 @@ from flockmq_agent.core.problems.disagreement import some_of
 from flockmq_agent.core.problems.finding import ProblemFinding
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Iterator
 
     from flockmq_broker.api.node import MeshStatistics
 
@@ -18,20 +18,8 @@ SETTLED_S: Final = 3.0
 """Time that a device gets to learn the time from its first neighbour."""
 
 
-def lost_writes(device: str, kind: str, names: Collection[str]) -> ProblemFinding:
-    """Return the problem that a device's writes to some topics or counters may have lost by their early dates."""
-    return ProblemFinding(
-        "values",
-        f"an older write may have replaced a newer one on {some_of(names)}",
-        f"{device} wrote these {kind} while its clock was behind, and the later date wins",
-        f"write the right values again; the log of {device} has the replaced ones. To prevent this, give the boards "
-        "RTC batteries or a time server, or write each key at one device only",
-        about=f"early {kind} of {device}",
-    )
-
-
 class RetainedProblems:
-    """Reports the topics with stamps in the future, with lost writes, or with a value that may have been deleted."""
+    """Reports the topics with stamps in the future, or with a value that may have been deleted."""
 
     def __init__(self) -> None:
         self._deleted_s: dict[str, float] = {}
@@ -59,8 +47,6 @@ class RetainedProblems:
                 about="stamps from the future",
                 after_s=SETTLED_S,
             )
-        if mesh.lost_writes:
-            yield lost_writes(mesh.device, "values", mesh.lost_writes)
         if mesh.returned:
             yield ProblemFinding(
                 "values",

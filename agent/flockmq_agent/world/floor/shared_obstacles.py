@@ -54,6 +54,12 @@ class SharedObstacles:
         events = (seen.event for seen, _ in self._events.get(obstacle, {}).values())
         return max((event.at_ms for event in events if event.removes), default=-1)
 
+    def latest_of_others(self, obstacle: str, device: str) -> Seen | None:
+        """Return the newest report or removal of an obstacle that is not from this device."""
+        events = [seen for seen, _ in self._events.get(obstacle, {}).values()]
+        others = [seen for seen in events if seen.device != device]
+        return newest_report(others) if others else None
+
     def reports(self, obstacle: str) -> Iterator[tuple[Seen, bool]]:
         """Yield each report of an obstacle, and whether a removal hides it."""
         removed_ms = self.removed_ms(obstacle)

@@ -48,6 +48,10 @@ class Contacts:
         else:
             spans.append(_Span(now_ms, now_ms, offset_ms))
 
+    def has_heard(self, device: str) -> bool:
+        """Return whether there has been any contact with a device."""
+        return device in self._spans
+
     def has_issued_since(self, device: str, stamp: int, since_ns: int) -> bool:
         """Return whether a device's stamp is known to be no older than `since_ns`, within the error of clocks."""
         for span in self._spans.get(device, ()):

@@ -5,16 +5,17 @@ relay log is on disk. `lifecycle/restore.py` reads them back.
 
 Other devices may hold a bundle in memory only, and a night empties all memories. So an own bundle stays on disk until
 every known device has it, or the log evicts it. Only a neighbour's digests prove what a device has. An origin that is
-not linked to all others therefore keeps its whole share of the log.
+not linked to all others therefore keeps its whole share of the log. Digests do not show holes, so it also keeps a
+stream while a device searches for bundles of it. Each link begins with that search, before the first digest.
 """
 
 from __future__ import annotations
 
 from itertools import chain
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.events import OwnBundle, RelayedBundle
-from flockmq_broker.mesh.limits import OWN_STORED_BUNDLES, OWN_STORED_BYTES, STREAMS_MAX
+from flockmq_broker.mesh.limits import MS, OWN_STORED_BUNDLES, OWN_STORED_BYTES, STREAMS_MAX
 from flockmq_broker.mesh.tables.departures import is_unnamed_program
 from flockmq_broker.mesh.tables.newest_events import EVENTS_LANE
 from flockmq_broker.mesh.wire.bundle import START, URGENT_PRIORITY
@@ -24,7 +25,11 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.tables.log import EncodedBundle
     from flockmq_broker.mesh.wire.bundle import Position, Stream
-    from flockmq_broker.mesh.wire.control import Hello
+    from flockmq_broker.mesh.wire.control import BundleRequest, Hello
+
+_SEARCHED_MS: Final = 3_600_000
+"""For how long a search keeps a stream on disk. It is not repeated while answers arrive, and a link of 80 kbit/s
+carries a whole log in this time."""
 
 
 class LogWriter:
@@ -38,6 +43,8 @@ class LogWriter:
         """Whether all devices of the fleet are known to be present."""
         self._neighbours: dict[str, None] = dict.fromkeys(restored.heard)
         """The devices that this one has met, which need not have published anything."""
+        self._searched_until_ns: dict[Stream, int] = {}
+        """By own stream: until when some device counts as having a hole in it."""
         self._own_dropped = restored.own_held
         """By lane: the position up to which this device had deleted its bundles from the disk before the start."""
         self._unawaited_own = 0
@@ -73,6 +80,13 @@ class LogWriter:
             if len(self._neighbours) > STREAMS_MAX:
                 del self._neighbours[next(iter(self._neighbours))]
 
+    def on_search(self, request: BundleRequest, now_ns: int) -> None:
+        """Note the own streams in which a device has holes."""
+        state = self._state
+        for origin, lane, *_ in request.ranges:
+            if origin == state.device and (origin, lane) in state.streams.reliable:
+                self._searched_until_ns[origin, lane] = now_ns + _SEARCHED_MS * MS
+
     def release_own(self, stream: Stream, replicated: Position, now_ns: int) -> None:
         """Delete the stored bundles of an own stream that nobody needs. A neighbour has them up to `replicated`.
 
@@ -90,6 +104,8 @@ class LogWriter:
 
     def _position_of_all(self, stream: Stream, upto: Position, now_ns: int) -> Position:
         """Return the position that every known device has reached in a stream, or `upto` if that is lower."""
+        if now_ns < self._searched_until_ns.get(stream, 0):
+            return START
         state, streams = self._state, self._state.streams
         origins = (origin for origin, _ in chain(streams.reliable, streams.best_effort))
         for device in chain(self._neighbours, origins):

@@ -9,7 +9,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.admission.validator import BundleValidator
     from flockmq_broker.mesh.link.peer import PeerStatistics
     from flockmq_broker.mesh.retained.expiry import RetainedExpiry
-    from flockmq_broker.mesh.retained.merger import RetainedMerger
     from flockmq_broker.mesh.retained.reconcile import Reconciler
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.tables.loss_counts import MessageCount
@@ -47,8 +46,6 @@ class MeshStatistics:
     """The topics whose old retained values may have reappeared because the fleet has forgotten their deletion."""
     clock_ahead_ms: int = 0
     """By how much the time in use is later than the system's clock, as on a board without a real-time clock."""
-    lost_writes: tuple[str, ...] = ()
-    """The topics on which a write of this device may have lost to an older one, because its clock lagged."""
     lags: bool = False
     """Whether this device is so short of CPU time that most of its timers run late."""
 
@@ -57,7 +54,6 @@ def collect_statistics(
     state: MeshState,
     validator: BundleValidator,
     reconciler: Reconciler,
-    merger: RetainedMerger,
     expiry: RetainedExpiry,
 ) -> MeshStatistics:
     """Return the counters since the start."""
@@ -80,6 +76,5 @@ def collect_statistics(
         ahead=expiry.stamped_ahead(),
         returned=state.returned.topics(),
         clock_ahead_ms=state.clock.ahead_of_system_ms,
-        lost_writes=merger.early_writes.lost_topics(),
         lags=state.lag.lags,
     )

@@ -68,6 +68,7 @@ def restore(
 ) -> None:
     """Fill a new mesh with the stored state, and resume its clock. `changes` begin its first commit."""
     step_ms = state.clock.resume(now_ns, restored.restart)
+    state.write_order.resume(restored, now_ns)
     behind_ms = state.clock.ahead_ms(restored.clock_bound, now_ns)
     if behind_ms > CLOCK_BACK_MS and has_true_dates(restored):
         step_ms = -behind_ms  # the clock has booted before a time that has passed

@@ -184,7 +184,7 @@ class MissingValues:
             else proven_published_ns(state, value, left_ms, now_ns)
         )
         if published_ns is None or not self._merger.retain(
-            placeholder.origin, value, published_ns, reconciled=True
+            placeholder.origin, value, published_ns, now_ns, reconciled=True
         ):
             return False
         if proof is not None:

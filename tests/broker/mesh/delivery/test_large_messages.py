@@ -215,7 +215,7 @@ def test_requests_for_a_value_that_no_device_has_end_in_a_pause():
     network.run(500)
     mesh = network.devices["b"].running
     placeholder = Message(mesh.clock(network.now_ns) | LARGE_MARK, 3, 0, 0, "t", b"")
-    mesh._merger.retain("a", placeholder, 0, reconciled=True)
+    mesh._merger.retain("a", placeholder, 0, 0, reconciled=True)
     network.run(40_000)
     asked = counter(network, "b", "values_requested")
     assert asked == VALUE_REQUESTS_MAX

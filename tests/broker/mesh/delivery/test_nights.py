@@ -18,8 +18,8 @@ def short_tail(monkeypatch):
     monkeypatch.setattr(log_writer, "OWN_STORED_BUNDLES", TAIL)
 
 
-def evening_without_c(edges=TRIANGLE, *, c_publishes=True):
-    network = Network("abc", edges)
+def evening_without_c(edges=TRIANGLE, *, c_publishes=True, **options):
+    network = Network("abc", edges, **options)
     network.run(4_000)
     if c_publishes:
         network.publish("c", "status", b"up", qos=1)
@@ -65,6 +65,29 @@ def test_device_that_was_switched_off_first_gets_all_in_the_morning(
     assert sorted(network.payloads("c", rebuild=False)) == sorted(
         [*SAMPLES, *[b"up"] * c_publishes]
     )
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("contact_ms", [100, 50, 150, 200])
+def test_device_that_has_stopped_waiting_for_the_origin_gets_all_after_a_brief_contact(contact_ms):
+    """Its digests then show the end of the stream, although it lacks the samples."""
+    network = evening_without_c(latency_ms=(50, 50))
+    publish_samples(network)
+    for name in "ab":
+        network.kill(name)
+    for name in "bc":
+        network.restart(name)
+    network.run(60_000)
+    network.restart("a")
+    network.run(contact_ms)
+    network.kill("c")
+    network.run(5_000)
+    for name in "ab":
+        network.kill(name)
+    for name in "abc":
+        network.restart(name)
+    network.run(10_000)
+    assert set(network.payloads("c", rebuild=False)) >= set(SAMPLES)
 
 
 def test_bundles_leave_the_disk_once_the_absent_device_has_them():

@@ -1,7 +1,9 @@
-"""A write that may have lost by its early date is reported, and an ordinary replacement is not.
+"""A write with an early date beats an older one, and still loses to an ordinary replacement.
 
 The rovers a - r - b have booted without the right time. The device `home` has it, and is out of reach of b.
 """
+
+from itertools import permutations
 
 import pytest
 
@@ -42,13 +44,12 @@ class Field(Network):
         self.set_wall_clock(name, skew_ms=0, synchronised=True)
         self.wait(1)
 
-    def reports_at_home(self):
+    def value_at_home(self, topic="job"):
+        """Let all meet, and return the value on which they agree."""
         self.heal()
         self.wait(8)
-        lost = {
-            name: device.running.statistics().lost_writes for name, device in self.devices.items()
-        }
-        return {name: set(topics) for name, topics in lost.items() if topics}
+        (value,) = {self.retained(name).get(topic, b"") for name in self.devices}
+        return value
 
 
 @pytest.mark.slow_cases
@@ -56,81 +57,77 @@ class Field(Network):
 @pytest.mark.parametrize(
     ("old_bytes", "new_bytes"), [(1, 1), (0, 1), (1, 0), (300_000, 0), (1, 300_000)]
 )
-def test_write_that_loses_to_an_older_one_is_reported(old_bytes, new_bytes, gets_time):
+def test_write_with_an_early_date_beats_an_older_one(old_bytes, new_bytes, gets_time):
     field = Field()
-    field.write("home", b"o" * old_bytes)
+    field.write("home", old := b"o" * old_bytes)
     field.write("a", b"n" * new_bytes)
-    field.write("a", b"kept", "other")
     if gets_time:
         field.get_time("a")
-    assert field.reports_at_home() == {"a": {"job"}}
-    assert field.retained("a").get("job", b"") == b"o" * old_bytes
+    assert field.value_at_home() == b"n" * new_bytes
+    assert old not in field.payloads("a"), "the writer's subscribers never get the older value"
 
 
 @pytest.mark.slow_cases
-@pytest.mark.parametrize("writer", ["a", "home"])
-def test_new_write_ends_the_report(writer):
+@pytest.mark.parametrize("order", list(permutations(["a", "b", "home"])))
+def test_last_of_three_writes_without_contact_wins(order):
     field = Field()
-    field.write("home", b"old")
-    field.write("a", b"new")
-    assert field.reports_at_home()
-    field.write(writer, b"old")
-    assert not field.reports_at_home()
+    field.partition(APART)
+    for name in "arb":
+        field.boot_behind(name, LAG_MS + HOUR_MS * (name == "a"))
+    field.wait(2)
+    for name in order:
+        field.write(name, name.encode())
+    assert field.value_at_home() == order[-1].encode()
 
 
-def test_loss_is_reported_when_the_lag_becomes_known_only_afterwards():
-    field = Field()
-    field.boot_behind("home", LAG_MS - HOUR_MS)
-    field.write("b", b"new")
-    field.write("home", b"old")  # stands for its last write of yesterday
-    assert not field.reports_at_home()
-    field.get_time("a")
-    assert field.reports_at_home() == {"b": {"job"}}
-
-
-def test_loss_to_an_older_write_that_was_redated_is_reported():
+def test_write_beats_an_older_one_that_was_redated():
     field = Field()
     field.boot_behind("home", LAG_MS)
     field.write("home", b"old")
     field.write("b", b"new")
     field.get_time("home")
-    assert field.reports_at_home() == {"b": {"job"}}
+    assert field.value_at_home() == b"new"
 
 
-def test_loss_to_a_compacted_tombstone_is_reported():
+def test_write_beats_a_compacted_tombstone():
     field = Field()
     field.write("home", b"")
     field.set_wall_clock("home", skew_ms=21 * 24 * HOUR_MS, synchronised=True)
     field.devices["home"].running._expiry.purge_tombstones(field.now_ns)
     field.write("b", b"new")
-    assert field.reports_at_home() == {"b": {"job"}}
+    assert field.value_at_home() == b"new"
 
 
-def test_device_reports_the_write_of_its_program():
+def test_device_defends_the_write_of_a_program_that_has_ended():
     field = Field()
     field.partition(APART)
     field.devices["a"].running.act_as_program()
     field.connect(("a", "r"))
     field.write("home", b"old")
     field.write("a", b"new")
-    assert field.reports_at_home()["r"] == {"job"}
+    field.kill("a", disk_lost=True)
+    field.restart("a")
+    assert field.value_at_home() == b"new"
 
 
 @pytest.mark.slow_cases
 @pytest.mark.parametrize("is_apart", [True, False])
 @pytest.mark.parametrize("other", "rb")
-def test_replacement_by_a_rover_with_the_same_lag_is_not_reported(other, is_apart):
+def test_replacement_by_a_rover_with_the_same_lag_stays(other, is_apart):
     field = Field()
     field.write("a", b"open")
     field.publish("b", "heartbeat", b"1")
     field.wait(1)
     field.partition(APART if is_apart else AWAY)
     field.write(other, b"done")
-    assert not field.reports_at_home()
-    assert field.retained("a") == {"job": b"done"}
+    field.wait(6)
+    field.kill(other)  # it no longer knows when it wrote
+    field.get_time(other)
+    field.restart(other)
+    assert field.value_at_home() == b"done"
 
 
-def test_replacement_just_after_a_brief_link_is_not_reported():
+def test_replacement_just_after_a_brief_link_stays():
     field = Field()
     field.partition(APART)
     for name in "ar":
@@ -141,31 +138,14 @@ def test_replacement_just_after_a_brief_link_is_not_reported():
     field.partition(APART)
     field.run(1_000)
     field.write("r", b"done")
-    assert not field.reports_at_home()
-    assert field.retained("a") == {"job": b"done"}
-
-
-@pytest.mark.slow_cases
-@pytest.mark.parametrize(
-    "writes",
-    [
-        [("a", b"old"), ("home", b"new")],
-        [("home", b"same"), ("a", b"same")],
-        [("home", b""), ("a", b"")],
-    ],
-)
-def test_nothing_is_reported_if_the_result_is_right(writes):
-    field = Field()
-    for write in writes:
-        field.write(*write)
-    assert not field.reports_at_home()
+    assert field.value_at_home() == b"done"
 
 
 @pytest.mark.interpreted
-def test_only_the_latest_writes_are_remembered(monkeypatch):
+def test_only_the_latest_writes_are_defended(monkeypatch):
     monkeypatch.setattr(early_writes, "RETAINED_ENTRIES_MAX", 2)
     field = Field()
     for topic in "xyz":
         field.write("home", b"old", topic)
         field.write("a", b"new", topic)
-    assert field.reports_at_home() == {"a": {"y", "z"}}
+    assert [field.value_at_home(topic) for topic in "xyz"] == [b"old", b"new", b"new"]

@@ -530,8 +530,7 @@ def test_last_write_wins_after_a_boot_that_is_behind_its_own_stamps(writers, off
     assert_values_everywhere(network, {"x": writers[-1].encode()})
 
 
-def test_value_that_was_shared_with_an_early_date_loses_to_an_older_concurrent_one():
-    """This is a stated limit: device a cannot know whether c has replaced its value meanwhile."""
+def test_value_that_was_shared_with_an_early_date_beats_an_older_concurrent_one():
     network = boot_two_days_behind()
     for name in "ba":
         network.publish(name, "x", name.encode(), qos=1, retained=True)
@@ -541,7 +540,7 @@ def test_value_that_was_shared_with_an_early_date_loses_to_an_older_concurrent_o
     network.run(5_000)
     network.heal()
     network.run(10_000)
-    assert_values_everywhere(network, {"x": b"b"})
+    assert_values_everywhere(network, {"x": b"a"})
 
 
 @pytest.mark.interpreted

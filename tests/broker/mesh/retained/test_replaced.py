@@ -23,7 +23,7 @@ def replaced(graph):
     """Let the other device publish a will, and return what is reported."""
     mesh, events = graph.meshes["a"], []
     clock = mesh.clock(graph.now_ns) + (1 << 32)
-    mesh._merger.retain("b", Message(clock, 3, 0, 0, "t", b"offline"), graph.now_ns)
+    mesh._merger.retain("b", Message(clock, 3, 0, 0, "t", b"offline"), graph.now_ns, graph.now_ns)
     while mesh.events:
         event = mesh.events.popleft()
         events.append(event)
@@ -48,6 +48,6 @@ def test_replacement_event_has_the_expiry_time_of_the_former_value(graph):
 def test_large_value_that_has_not_arrived_does_not_count_as_a_deletion(graph):
     mesh = graph.meshes["a"]
     placeholder = Message(mesh.clock(graph.now_ns) | LARGE_MARK, 3, 0, 0, "t", b"")
-    assert mesh._merger.retain("b", placeholder, 0, reconciled=True)
+    assert mesh._merger.retain("b", placeholder, 0, 0, reconciled=True)
     assert replaced(graph) == []
     assert mesh.retained.get("t").payload == b"offline"

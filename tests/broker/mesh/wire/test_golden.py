@@ -41,6 +41,8 @@ FIELDS = {
         "former_lags_ms",
         "inflates",
         "release",
+        "resumed",
+        "knows_time",
     ),
     32: ("number", "root", "hops", "use", "awaited", "distance_ms", "detours", "clean_links"),
     2: ("stamp", "spent_bytes", "granted_bytes", "lags"),

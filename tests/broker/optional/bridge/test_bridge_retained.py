@@ -235,7 +235,7 @@ async def test_large_value_that_has_not_arrived_yet_is_no_deletion(tmp_path, kin
         clock = node.clock() + (1 << LOGICAL_BITS) | LARGE_MARK
         for topic in old:
             missing = Message(clock, 3, 0, 0, topic, b"")
-            assert node._mesh._merger.retain("b", missing, 0, reconciled=True)
+            assert node._mesh._merger.retain("b", missing, 0, 0, reconciled=True)
         await node.stop()
         async with bridged(tmp_path, broker.port) as node:
             await set_in_mesh(node, {"out/end": b"x"})

@@ -14,7 +14,7 @@ def compare(site, device, payload, topic="t"):
     message = retained_message(
         topic, RetainedEntry(0, mesh.clock(time.monotonic_ns()), "x", payload, 1)
     )
-    assert mesh._merger.retain("x", message, 0, reconciled=True)
+    assert mesh._merger.retain("x", message, 0, 0, reconciled=True)
     mesh._state.deliver("x", 0, [message])
     site[device].request_flush()
 
