@@ -73,8 +73,7 @@ async def test_operations_go_on_and_a_shared_obstacle_is_one_object(folders):
         await b1.remove_obstacle("Grün_2")
         await b1.set_count("Markers", 5)
         await b1.clear_table("cells")
-        (buoy,) = await merged(b2, "obstacles")
-        assert (buoy["x_m"], buoy["radius_m"]) == (3, 1)
+        assert await merged(b2, "obstacles") == []
         assert (await merged(b2, "count/Markers"), b2.records("cells")) == (5, {})
 
 

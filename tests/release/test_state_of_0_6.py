@@ -48,7 +48,9 @@ def collect(device, topic):
 @pytest.mark.slow
 @pytest.mark.virtual_time
 async def test_lost_person_holds_the_robot_and_then_it_resumes_its_own_pause(folders):
-    async with flockmq.Device(folders / "r1.toml") as robot:
+    config = folders / "r1.toml"
+    config.write_text("drive_alone = true\n" + config.read_text())  # the rest of its fleet is off
+    async with flockmq.Device(config) as robot:
         speeds, orders = collect(robot, "robots/r1/speed"), collect(robot, "agv/do")
         await scan(robot, "mast", 15, covers=[[1.8, -8], [8, -8], [8, 8], [1.8, 8]])
         assert set(map(float, speeds)) == {0}
