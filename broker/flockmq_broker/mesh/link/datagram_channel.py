@@ -23,7 +23,7 @@ OVERHEAD_BYTES: Final = 28
 _NONCE: Final = struct.Struct(">IQ")
 _INTEREST: Final = struct.Struct(">Q?")
 _TAKES_FRAGMENTS: Final = 0
-"""A reserved topic hash for `Interest.takes_fragments`. Only for 0.15.0: it sends no fragments without it."""
+"""Only for 0.15.0: it sends fragments only if an interest lists this reserved topic hash."""
 
 Address: TypeAlias = Any
 """A datagram's destination address, in whatever form the socket layer uses."""
@@ -106,17 +106,11 @@ class Interest(NamedTuple):
     resets: bool
     """Whether the origin must discard its estimate of the receiver's clock, and start again from `sent_ns`."""
     topics: list[int]
-    takes_fragments: bool = False
-    """Whether the receiver can reassemble PART records. The flag is not sent if all TOPICS_MAX topics are used."""
 
 
 def encode_interest(interest: Interest) -> bytes:
     """Encode an interest."""
-    topics = (
-        [*interest.topics, _TAKES_FRAGMENTS][:TOPICS_MAX]
-        if interest.takes_fragments
-        else interest.topics
-    )
+    topics = [*interest.topics, _TAKES_FRAGMENTS][:TOPICS_MAX]
     return _INTEREST.pack(interest.sent_ns, interest.resets) + struct.pack(
         f">{len(topics)}Q", *topics
     )
@@ -130,4 +124,4 @@ def decode_interest(plaintext: bytes) -> Interest:
     sent_ns, resets = _INTEREST.unpack_from(plaintext)
     hashes: list[int] = list(struct.unpack_from(f">{count}Q", plaintext, _INTEREST.size))
     topics = [topic_hash for topic_hash in hashes if topic_hash != _TAKES_FRAGMENTS]
-    return Interest(sent_ns, resets, topics, len(topics) < count)
+    return Interest(sent_ns, resets, topics)

@@ -12,7 +12,6 @@ from flockmq_broker.mesh.forwarding.datagram_sender import CHANNELS_MAX, INTERES
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.link.datagram_channel import Interest, encode_interest
 from flockmq_broker.mesh.tables.interests import ORIGINS_MAX, STALE_MS, TOPICS_MAX, Interests
-from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
 from sim.datagrams import DatagramNetwork
@@ -270,16 +269,6 @@ def test_long_value_travels_in_datagrams_that_need_no_ip_fragments():
     network.run(100)
     assert network.payloads("c") == [report]
     assert max(len(data) for _, data in network.datagrams) == 1_232
-
-
-def test_receiver_of_an_earlier_release_gets_a_long_value_whole():
-    network, (near, far) = row(topics=()), ends(2)
-    sender = mesh(network, "a").datagram_sender
-    sender.add(near, network.now_ns)
-    interest = Interest(network.now_ns, False, [text_hash("t")])
-    sender.receive(far.seal(encode_interest(interest)).data, None, network.now_ns)
-    network.publish("a", "t", Random(0).randbytes(5_000), lifetime_ms=500)
-    assert len(network.datagrams[-1][1]) > 5_000
 
 
 def once(**options):
