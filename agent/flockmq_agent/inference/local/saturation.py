@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 
-from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.engine.tensors.named_arrays import (
     describe_saturation,
@@ -71,15 +70,3 @@ class SaturationCheck:
                 "model", f"the inputs of model {self._name} are far outside its range", self._finding,
                 "scale them as in its training, or limit them to that range", about="range", after_s=LASTING_S,
             )  # fmt: skip
-
-
-def unscaled_problems(name: str, model: ModelInfo) -> Iterator[ProblemFinding]:
-    """Yield a note if a version runs on integers, since release 0.9.0 ran the same version on real numbers."""
-    if tensors := [tensor.name for tensor in (*model.inputs, *model.outputs) if tensor.is_unscaled]:
-        yield ProblemFinding(
-            "model", f"model {name} runs on the integers of its quantised tensors: {', '.join(tensors)}",
-            "its package was made by release 0.8.0 or earlier, and declares these tensors as integers; release 0.9.0 "
-            "used real numbers instead",
-            "if your readings and limits are integers, no action is needed; for real numbers, pack it again, and "
-            "publish it with --replace-cases and --ignore-readers", NOTE, about="integers",
-        )  # fmt: skip
