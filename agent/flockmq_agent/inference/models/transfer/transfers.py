@@ -47,7 +47,13 @@ from flockmq_agent.inference.models.transfer.chunks import (
 )
 from flockmq_agent.inference.models.transfer.pull import ChunkScheduler
 from flockmq_broker.api.errors import CallFailed, CallTimeout, Refused, Unreachable
-from flockmq_broker.api.runtime import cancel_and_wait, get_logger, run_to_completion, start_task
+from flockmq_broker.api.runtime import (
+    cancel_and_wait,
+    get_logger,
+    run_to_completion,
+    start_task,
+    store_newest,
+)
 from flockmq_broker.api.topics import chunk_topic, parse
 
 if TYPE_CHECKING:
@@ -445,9 +451,8 @@ class Transfers:
         except Refused:
             return False
         if data:
-            self.uploaded[content.sha256] = self.uploaded.get(content.sha256, 0) + len(data)
-            if len(self.uploaded) > UPLOADS_MAX:
-                del self.uploaded[next(iter(self.uploaded))]
+            uploaded_bytes = self.uploaded.get(content.sha256, 0) + len(data)
+            store_newest(self.uploaded, content.sha256, uploaded_bytes, UPLOADS_MAX)
         return True
 
     def _spawn(self, coroutine: Coroutine[None, None, None]) -> None:
