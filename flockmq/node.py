@@ -177,14 +177,14 @@ class Node(_Base, Startable):
             store.close()  # the program may try again
             raise
         if state is None:
-            node.forbid_lag()
+            node.settings.forbid_lag()
         self._starting = asyncio.Lock()
         self._is_started = False
         self._renewal: asyncio.Task[None] | None = None
         self._streams = MessageStreams(node)
         self._link_watch = LinkWatch(node)
         own_site = node.site_filter.site or site or "home"
-        node.show_current(partial(_minimal_world_report, name, own_site))
+        node.retained.show_current(partial(_minimal_world_report, name, own_site))
         RpcEndpoint(node, own_site)  # answers calls to unknown services with an error
         self._stopping: asyncio.Task[None] | None = None
         """The task that stops the node; None until `stop` is called."""

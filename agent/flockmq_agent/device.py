@@ -167,8 +167,8 @@ class Device(Startable):
             takes_previews=True,
         )
         self._world.newest_event = node.newest_event
-        node.add_reader(parts.reads)
-        node.show_current(self._current_values, self._world.newest_clock)
+        node.demand.add_reader(parts.reads)
+        node.retained.show_current(self._current_values, self._world.newest_clock)
 
     async def start(self) -> None:
         """Open the broker, dial the neighbours, and start the sensors and the model. Idempotent.
@@ -374,7 +374,7 @@ class Device(Startable):
 
         From the first use on, the device gets every track report, and not only samples of distant observers.
         """
-        self.node.add_reader(lambda topic: topic.startswith("flock/"))
+        self.node.demand.add_reader(lambda topic: topic.startswith("flock/"))
         return self._world
 
     @property

@@ -88,7 +88,7 @@ class FleetDevice(NodeRole):
         until_s = time.monotonic() + within_s
         wanted = set(retained)
         while time.monotonic() < until_s:
-            held = {topic for topic, _, _ in self.node.retained_matching("keep/#")}
+            held = {topic for topic, _, _ in self.node.ingress.retained_matching("keep/#")}
             if len(self._deliveries) >= deliveries and held == wanted:
                 return {"at_ns": time.monotonic_ns(), "done": True}
             await asyncio.sleep(0.01)

@@ -114,7 +114,7 @@ class _Swarm(VirtualDevices):
                     Sighting(loop.time(), name_of(rover), each.obstacle, y_m)
                 )
             if self._reports or not each.is_new_obstacle:
-                node.client_publish(each.topic, each.payload, each.qos, retained=False)
+                node.ingress.client_publish(each.topic, each.payload, each.qos, retained=False)
 
 
 def _count_obstacles(device: Device) -> int:

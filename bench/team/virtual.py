@@ -67,7 +67,7 @@ async def _run_agent(agent: Any, device: Device, field: ScoredField, rover: int)
     hardware, name = field.hardware(rover), name_of(rover)
 
     async def publish(topic: str, payload: str = "") -> None:
-        device.node.client_publish(topic, payload.encode(), 0, retained=False)
+        device.node.ingress.client_publish(topic, payload.encode(), 0, retained=False)
 
     async def results() -> AsyncIterator[Any]:
         async with device.messages(f"flock/v1/{SITE}/inference/{name}/{agent.MODEL}") as stream:

@@ -182,7 +182,7 @@ class Fleet:
                     topics[name].add(Topics.of(origin)[of_pose])
                     origins.add(origin)
         for name, each in topics.items():
-            self._nodes[name].add_reader(each.__contains__)
+            self._nodes[name].demand.add_reader(each.__contains__)
         return origins
 
     def _answer_for_stand_ins(self) -> None:

@@ -131,13 +131,13 @@ class StandIn:
 
     async def start(self) -> None:
         """Start the node, and offer datagrams."""
-        self.node.sample(self._topics.report, SAMPLE_MS)
+        self.node.demand.sample(self._topics.report, SAMPLE_MS)
         if is_robot(self._name):
             self.node.leased_topics.own(self._topics.command, is_exclusive=True)
             for topic in (self._topics.pose, self._topics.result, self._topics.command):
-                self.node.sample(topic, SAMPLE_MS)
-        self.node.set_medium(WIRELESS if is_robot(self._name) else WIRED)
-        self.node.set_fleet_size(self._hall.size)
+                self.node.demand.sample(topic, SAMPLE_MS)
+        self.node.settings.set_medium(WIRELESS if is_robot(self._name) else WIRED)
+        self.node.settings.set_fleet_size(self._hall.size)
         await self.node.start()
         DatagramServer(self.node, self._calls, self.tls)
 
@@ -209,7 +209,7 @@ class StandIn:
         if is_robot(name):
             if report := self._poses.report(OwnPose(FRAME, now_ns, scan.pose), now_ns):
                 self._publish(self._topics.pose_report, report)
-                self.node.sample(self._topics.pose_report, sample_interval_ms(report))
+                self.node.demand.sample(self._topics.pose_report, sample_interval_ms(report))
             self._publish(self._topics.pose, scan.pose_reading)
         self.node.send_now()
         await asyncio.sleep(0.005)
@@ -258,7 +258,9 @@ class StandIn:
             is_urgent = self._urgency_check.is_urgent(
                 Observing(self._name, "sensor", report, now_ns), self._zones
             )
-            self.node.sample(self._topics.report, sample_interval_ms(report), is_news=is_urgent)
+            self.node.demand.sample(
+                self._topics.report, sample_interval_ms(report), is_news=is_urgent
+            )
 
     def _decide(self, at_s: float) -> None:
         speed = round(self._random.random(), 7)

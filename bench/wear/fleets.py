@@ -89,4 +89,4 @@ async def _play(device: Device, messages: Iterator[Publish]) -> None:
     began_s = time.monotonic()
     for each in messages:
         await asyncio.sleep(began_s + each.at_s - time.monotonic())
-        device.node.client_publish(each.topic, each.payload, each.qos, retained=False)
+        device.node.ingress.client_publish(each.topic, each.payload, each.qos, retained=False)

@@ -240,12 +240,12 @@ class LocalFleet(Startable):
         self._check_runs()
         self._network.connect(self._pairs())
         await asyncio.sleep(2 * LATENCY_S)  # let turns end and programs start
-        goals = {name: node.progress() for name, node in self._network.nodes.items()}
+        goals = {name: node.replication.progress() for name, node in self._network.nodes.items()}
 
         def has_agreed() -> bool:
             pairs = self._pairs()
             self._network.connect(pairs)
-            now = {name: node.progress() for name, node in self._network.nodes.items()}
+            now = {name: node.replication.progress() for name, node in self._network.nodes.items()}
             return all(
                 other in now[one].neighbours and one in now[other].neighbours
                 for one, other in pairs
@@ -262,7 +262,9 @@ class LocalFleet(Startable):
     def _has_caught_up(self) -> bool:
         """Return whether no linked device says that it is catching up."""
         linked = {name for pair in self._pairs() for name in pair}
-        entries = (self._network.nodes[name].retained_entry(CATCH_UP_TOPIC) for name in linked)
+        entries = (
+            self._network.nodes[name].ingress.retained_entry(CATCH_UP_TOPIC) for name in linked
+        )
         return all(json.loads(entry.payload)["state"] != CATCHING_UP for entry in entries if entry)
 
     def _add_node(self, name: str, will: Will | None) -> _Member:

@@ -104,7 +104,7 @@ class Device:
             seed=self.machine.random.getrandbits(32),
         )
         node._commits.uses_thread = True  # as on a device that carries commands
-        node.set_medium(self.medium)
+        node.settings.set_medium(self.medium)
         node.subscribe(self._on_delivered)
         await node.start()
         self.node = node

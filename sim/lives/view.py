@@ -116,7 +116,7 @@ def topic_of(key: Key) -> str:
 def written_values(device: Device) -> View:
     """Return what a device shows of the values that a life writes. Each is the number that was written."""
     world, view = device.world.snapshot(), View()
-    for topic, payload, _ in device.node.retained_matching("kept/#"):
+    for topic, payload, _ in device.node.ingress.retained_matching("kept/#"):
         view[Key("retained", topic)] = int(payload)
     for sensor, reading in world.all_readings.items():
         view[Key("reading", "/".join(sensor))] = reading.message["number"]
@@ -167,7 +167,7 @@ def whole_view(device: Device) -> View:
     world, view = device.world.snapshot(), written_values(device)
     view |= {Key("state", name): state for name, state in world.states(time.monotonic_ns()).items()}
     view |= {Key("zones", name): tuple(each.zones) for (name, _), each in world.layouts.items()}
-    for topic, payload, _ in device.node.retained_matching(f"{PREFIX}/#"):
+    for topic, payload, _ in device.node.ingress.retained_matching(f"{PREFIX}/#"):
         # Round-trip times never come to rest. Obstacles are not retained, and each release encodes them anew.
         if not topic.startswith((f"{PREFIX}/link/", f"{PREFIX}/obstacle/")):
             view[Key("topic", topic.removeprefix(f"{PREFIX}/"))] = payload
@@ -192,7 +192,7 @@ def is_named(topic: str, problems: list[str]) -> bool:
 def _problems(device: Device, kind: str) -> list[str]:
     return [
         f"{problem['what']}: {problem['why']}"
-        for _, report, _ in device.node.retained_matching(STATUS_TOPIC)
+        for _, report, _ in device.node.ingress.retained_matching(STATUS_TOPIC)
         for problem in json.loads(report)["problems"]
         if problem["kind"] == kind
     ]
@@ -210,7 +210,7 @@ def origins_reported_missing(device: Device, client_id: str) -> list[str]:
     """Return the devices whose messages, by a device's status, a client may lack."""
     return [
         origin
-        for _, report, _ in device.node.retained_matching(STATUS_TOPIC)
+        for _, report, _ in device.node.ingress.retained_matching(STATUS_TOPIC)
         for origin, missed in json.loads(report).get("missing", {}).items()
         if f"client {client_id}" in missed["subscribers"]
     ]

@@ -119,12 +119,13 @@ class StandInNode:
                 client_returned=lambda *_, **__: None,
             )
         )
+        self.demand = self.ingress = self.retained = self
         self.deliver: Callable[[Sequence[Delivered]], None] = lambda _: None
         self.reads: Callable[[str], bool] = lambda _: True
         self.interests, self._sampler, self.muted_topics = Interests(), Sampler(), 0
         self._withheld: dict[str, list[tuple[float, StandInNode, Delivered]]] = {}
         """By topic: where the last message was not sent, and when it would have arrived."""
-        self.retained: dict[str, Delivered] = {}
+        self.retained_messages: dict[str, Delivered] = {}
         self.sent: dict[str, tuple[float, dict[str, float]]] = {}
         """By topic: when the last message was sent, and when it arrives at each device."""
 
@@ -154,7 +155,7 @@ class StandInNode:
         """Return True, since partitions only drop messages."""
         return True
 
-    def retained_entries(self, topic_filter: str) -> list[Any]:
+    def entries(self, topic_filter: str) -> list[Any]:
         """Return nothing, since no operator has published a setting."""
         return []
 
@@ -171,7 +172,7 @@ class StandInNode:
         """Do nothing, since `reads` is asked for each report."""
 
     def sample(self, topic: str, interval_ms: int, *, is_news: bool = False) -> None:
-        """See `BrokerNode.sample`."""
+        """See `Demand.sample`."""
         self._sampler.set_interval(topic, interval_ms)
         if is_news:
             self._sampler.hurry(topic)
@@ -191,7 +192,7 @@ class StandInNode:
 
     def retained_value(self, topic: str) -> bytes | None:
         """Return a retained value of this device."""
-        return self.retained[topic].payload if topic in self.retained else None
+        return self.retained_messages[topic].payload if topic in self.retained_messages else None
 
     def publish_nowait(
         self,
@@ -210,7 +211,7 @@ class StandInNode:
         if not self.is_running:
             return message.clock
         if message.retained:
-            self.retained[topic] = message
+            self.retained_messages[topic] = message
         self._to_subscribers(topic, payload)
         asyncio.get_running_loop().call_soon(self._receive, message)
         arrivals_s = {self.device: now_s()}

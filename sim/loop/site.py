@@ -123,9 +123,9 @@ class Site:
         cameras = (each for each in self.plan.observers if each.device == name and each.is_camera)
         node = self._new_node(name)
         device = LoopDevice(config, node, next(map(sensor_name, cameras), ""))
-        if before and before.retained:
-            node.retained = before.retained
-            node.deliver([replace(each, rebuild=True) for each in node.retained.values()])
+        if before and before.retained_messages:
+            node.retained_messages = before.retained_messages
+            node.deliver([replace(each, rebuild=True) for each in node.retained_messages.values()])
         self.devices[name], self.started_s[name] = device, now_s()
         await device.parts.start()
 

@@ -358,7 +358,7 @@ def test_retained_values_from_before_are_there_at_once(kitchen, loop):
             fleet.publish(f"config/{number}", number, qos=1, retain=True)
     loop.run(until(lambda: not kitchen.joining, "a kitchen that has joined"))
     with connect(kitchen) as fleet:
-        assert fleet._member.node.retained_count() >= 50
+        assert fleet._member.node.ingress.retained_count() >= 50
 
 
 @pytest.mark.virtual_time
@@ -369,8 +369,12 @@ async def test_connect_waits_for_a_large_table_but_not_for_a_busy_fleet(
     monkeypatch.setattr(member, "VALUES_S", 2.0)
     start_s = time.monotonic()
     node = SimpleNamespace(
-        joining=False, has_neighbours=lambda: True, has_values_of=lambda _: False,
-        retained_count=lambda: min(16_000, int(per_s * (time.monotonic() - start_s))),
-    )  # fmt: skip
+        joining=False,
+        replication=SimpleNamespace(has_values_of=lambda _: False),
+        ingress=SimpleNamespace(
+            has_neighbours=lambda: True,
+            retained_count=lambda: min(16_000, int(per_s * (time.monotonic() - start_s))),
+        ),
+    )
     await member._wait_for(node, SimpleNamespace(name="a"), start_s + 5)
     assert time.monotonic() - start_s == pytest.approx(waited_s, abs=0.5)

@@ -224,7 +224,7 @@ async def test_wireless_device_is_a_leaf_and_outlives_its_uplink(caplog):
         fleet.cut(uplink)
         await fleet.device("r").publish("door", "open", qos=1, retain=True)
         await fleet.agreed()
-        assert fleet.device(spare).node.retained_entry("door").payload == b"open"
+        assert fleet.device(spare).node.ingress.retained_entry("door").payload == b"open"
     assert "[topology]" not in caplog.text
 
 

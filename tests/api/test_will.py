@@ -11,7 +11,7 @@ WILL = flockmq.Will(TOPIC, "offline", qos=1, retain=True)
 
 def copies(node):
     """Return the topics of the wills that a node keeps for its neighbours."""
-    neighbours = node._broker._will_replicator._neighbours.values()
+    neighbours = node.clients._will_replicator._neighbours.values()
     return [copy.topic for each in neighbours for copy in each.copies.values()]
 
 

@@ -33,7 +33,7 @@ async def test_release_gets_every_message_of_a_sampled_topic(tmp_path):
     async with site.stack:
         relay = (await site.start("relay")).node
         origin = (await site.start("camera", relay.link_port)).node
-        origin.sample("speed", 2_000)
+        origin.demand.sample("speed", 2_000)
 
         async def publish():
             for number in itertools.count():
@@ -41,7 +41,7 @@ async def test_release_gets_every_message_of_a_sampled_topic(tmp_path):
                 await asyncio.sleep(0.02)
 
         site.stack.callback(asyncio.create_task(publish()).cancel)
-        await until(lambda: relay.muted_topics, "the mute")
+        await until(lambda: relay.demand.muted_topics, "the mute")
         settings = json.dumps(site.settings("robot", relay.link_port))
         with started([sys.executable, "-P", "-c", OLD_DEVICE, settings], env=env, cwd=tmp_path):
             await until(lambda: origin.retained_value("complete"), "twenty commands in a row")

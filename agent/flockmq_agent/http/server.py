@@ -56,7 +56,7 @@ class HttpServer:
     ) -> None:
         self._config = config
         self._node = node
-        self._admission = node.admission
+        self._admission = node.clients.admission
         self._tls: ssl.SSLContext | None = None
         if not is_loopback(config.host):
             assert self._admission.trust is not None, "device.toml was checked"

@@ -120,8 +120,8 @@ class LocalAgents(StateWriter, WatchesAgents):
         self._subscriptions = AgentSubscriptions()
         self._crash: CrashReport | None = None
         self._config = context.config
-        context.node.watch_agent_ends(self._on_client_end)
-        context.node.watch_agent_subscriptions(self._on_client_subscriptions)
+        context.node.operations.on_agent_end = self._on_client_end
+        context.node.operations.on_agent_subscriptions = self._on_client_subscriptions
         for agent_id, value in self._store.restored(_STORED_PREFIX).items():
             with suppress(msgspec.DecodeError):
                 self._agents[agent_id] = msgspec.json.decode(value, type=_Agent)
@@ -305,7 +305,7 @@ class LocalAgents(StateWriter, WatchesAgents):
 
     def _has_publishing_client(self) -> bool:
         """Return whether an agent may be running that sends no heartbeats."""
-        clients = self._local_device.node.list_clients()
+        clients = self._local_device.node.clients.list_clients()
         return any(client.is_connected and client.publishes[1] for client in clients)
 
     def _span_of_consequences(self, agent_id: str) -> tuple[float, float]:

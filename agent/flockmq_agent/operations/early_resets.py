@@ -33,7 +33,7 @@ class EarlyResets:
     def note(self, counter: str, clock: int) -> None:
         """Record a `set` that is dated `clock`. One with the date 0 is meant to lose."""
         written_ns = None
-        if clock and self._node.clock_may_lag:
+        if clock and self._node.clock_state.may_lag:
             age_ms = wall_ms_of(self._node.clock()) - wall_ms_of(clock)
             written_ns = time.monotonic_ns() - age_ms * MS
         store_newest(self._written_ns, counter, written_ns, CONTRIBUTIONS_MAX)
@@ -43,7 +43,7 @@ class EarlyResets:
         node = self._node
         if (own := contributions.get(node.device)) is None or (reset := own.reset) is None:
             return None
-        written_ns = self._written_ns.get(counter, node.written_ns(reset.clock))
+        written_ns = self._written_ns.get(counter, node.clock_state.written_ns(reset.clock))
         setter = newest_setter(contributions)
         winner = contributions[setter].reset
         if written_ns is None or setter == node.device or winner is None:
@@ -52,7 +52,7 @@ class EarlyResets:
         marks = [mark for mark in reset.seen if mark.device == node.device]
         last = max(marks, key=lambda mark: (mark.last, mark.first), default=None)
         has_seen = last is not None and any(mark.includes(last) for mark in winner.seen)
-        if not has_seen and (clock := node.redate(written_ns, setter, winner.clock)):
+        if not has_seen and (clock := node.clock_state.redate(written_ns, setter, winner.clock)):
             return reset._replace(clock=clock)
         self.note(counter, 0)
         return None

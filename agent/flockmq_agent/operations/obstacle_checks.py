@@ -160,7 +160,7 @@ class ObstacleChecks(Part):
     def _several_objects(self, trail: _Trail) -> ProblemFinding | None:
         if trail.returns < RETURNS_OF_CLIENTS or time.monotonic() - trail.jumped_s > SHOWN_S:
             return None
-        clients = self._node.writers_of(f"{PREFIX}obstacle/{trail.name}/report")
+        clients = self._node.clients.writers_of(f"{PREFIX}obstacle/{trail.name}/report")
         if len(clients) < 2 and not (trail.is_too_fast and trail.returns >= RETURNS_OF_ONE):
             return None
         names = ", ".join(client or "a client without an id" for client in clients)

@@ -66,7 +66,7 @@ class OverdueObstacles:
             event, stored_until_ns = self._world.obstacle_event(topic) or (None, 0)
             if event is None or not end.is_of(event) or stored_until_ns <= now_ns:
                 del self._ends[topic]
-            elif end.ends_ms <= now_ms and node.clock_is_synchronised:
+            elif end.ends_ms <= now_ms and node.clock_state.is_synchronised:
                 overdue.append((topic, event, stored_until_ns))
         if not self._ends:
             node.operation_values.set(_STORED, None)

@@ -33,7 +33,7 @@ class RecordFeed:
         if not (topic.startswith(self.prefix) and is_record_topic(topic)):
             return False
         table, _, key = topic.removeprefix(self.prefix).partition("/")
-        entry = self._node.retained_entry(topic)
+        entry = self._node.ingress.retained_entry(topic)
         return self._tables.set(table, key, entry if entry and entry.payload else None)
 
     def of_table(self, table: str) -> dict[str, Any]:

@@ -130,7 +130,7 @@ class SharedSets(StateWriter):
             return True
         # The dot may have come in a third device's replica, ahead of that of its own device.
         replica = self._sets.replicas.replica(key, device) or OrSet()
-        stamp = self._local_device.node.retained_clock(
+        stamp = self._local_device.node.retained.clock(
             f"flock/v1/{self._local_device.site}/task/{device}/{key}"
         )
         return not replica.unseen(frozenset([dot])) and accepted.follows(stamp)

@@ -81,7 +81,7 @@ class SharedTables(StateWriter):
 
     def others_have_written(self, name: str) -> bool:
         topics = (self._topic(name, key) for key in self._tables.records(name))
-        entries = map(self._node.retained_entry, topics)
+        entries = map(self._node.ingress.retained_entry, topics)
         return any(entry.origin != self._local_device.device for entry in entries if entry)
 
     def seen_by(self, operation: Operation) -> SeenWrites:
@@ -90,7 +90,7 @@ class SharedTables(StateWriter):
             self._tables.records(table) if operation.verb == "clear" else operation.arguments[1:2]
         )
         for key in keys:
-            if entry := self._node.retained_entry(self._topic(table, key)):
+            if entry := self._node.ingress.retained_entry(self._topic(table, key)):
                 stamps[entry.origin] = max(entry.clock, stamps.get(entry.origin, 0))
         return SeenWrites(stamps)
 
@@ -106,7 +106,7 @@ class SharedTables(StateWriter):
         properties = b"" if ttl_s is None else with_expiry(ttl_s)
         if failed_fields and (before := self._tables.records(table).get(key)):
             properties += last_measured_property(before.payload, before.properties, failed_fields)
-        if not self._node.can_retain(topic, record, properties):
+        if not self._node.retained.has_room(topic, record, properties):
             raise OperationRefused(
                 f"the fleet's tables are full, with {RETAINED_RECORDS_MAX:,} records or "
                 f"{RETAINED_RECORDS_BYTES_MAX // 2**20} MiB together",
@@ -147,7 +147,7 @@ class SharedTables(StateWriter):
                 self._clearings.pop().done.cancel()
 
     def _clear_slice(self, clearing: _Clearing) -> None:
-        self._node.note_partial_effect()
+        self._node.effects.note_partial()
         with suppress(Refused):  # the next slice tries again
             for _ in range(min(SLICE_RECORDS, len(clearing.left))):
                 key, record = next(reversed(clearing.left.items()))
@@ -174,14 +174,14 @@ class SharedTables(StateWriter):
         if accepted is not None and not self._may_replace(topic, accepted):
             return
         written_ms = 0 if accepted is None else accepted.at_ms
-        self._node.publish_effect(
+        self._node.effects.publish(
             topic, record, retained=True, properties=properties, written_ms=written_ms
         )
         self.feed.follow(topic)
 
     def _may_replace(self, topic: str, accepted: Acceptance) -> bool:
         """Return whether the last write or removal of a record precedes an operation that has waited."""
-        entry, seen = self._node.retained_entry(topic), accepted.seen
+        entry, seen = self._node.ingress.retained_entry(topic), accepted.seen
         if entry is None or seen.includes(entry.origin, entry.clock):
             return True
         if entry.origin != self._local_device.device:

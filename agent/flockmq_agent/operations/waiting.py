@@ -196,7 +196,7 @@ class WaitingOperations:
     def _append(self, pending: _WaitingOperation) -> None:
         self._queues.setdefault(pending.operation.subject, deque()).append(pending)
         self._outdated.add(pending.operation.subject)
-        self._node.withhold_values(self.is_outdated)
+        self._node.retained.withhold(self.is_outdated)
         self._size_bytes += ENTRY_BYTES + len(pending.payload)
 
     async def _apply_all(self) -> None:
@@ -211,7 +211,7 @@ class WaitingOperations:
                     await asyncio.sleep(POLL_S)
                 await self._show_effects(subject)
                 await asyncio.sleep(SLICE_PAUSE_S)
-        self._node.release_values()
+        self._node.retained.release()
 
     async def _show_effects(self, subject: str) -> None:
         """Have the value of a subject published, unless further operations are waiting on it."""
@@ -224,9 +224,9 @@ class WaitingOperations:
         return self._is_stopping or time.monotonic() >= pending.until_s or not self._must_wait()
 
     async def _apply_slice(self, queue: deque[_WaitingOperation]) -> None:
-        lags_ms = self._node.neighbour_lags_ms(within_ms=BRIEF_WAIT_MS)
+        lags_ms = self._node.clock_state.neighbour_lags_ms(within_ms=BRIEF_WAIT_MS)
         for _ in range(min(SLICE_OPERATIONS, len(queue))):
-            pending, may_lag = queue[0], self._node.clock_may_lag
+            pending, may_lag = queue[0], self._node.clock_state.may_lag
             accepted = Acceptance.of(
                 pending.clocks, self._read_clocks(), pending.seen, lags_ms, clock_may_lag=may_lag
             )
@@ -251,11 +251,11 @@ class WaitingOperations:
             del self._queues[pending.operation.subject]
         self._size_bytes -= ENTRY_BYTES + len(pending.payload)
         self._node.operation_values.set(f"{_STORED}{pending.number}", None)
-        self._node.sync_before_sending()
+        self._node.effects.sync_before_sending()
         if pending.outcome is not None and not pending.outcome.done():
             if refusal is None:
                 pending.outcome.set_result(None)
             else:
                 pending.outcome.set_exception(refusal)
         if refusal is not None:
-            self._node.report_refusal(pending.operation.topic, pending.payload, refusal)
+            self._node.operations.report(pending.operation.topic, pending.payload, refusal)

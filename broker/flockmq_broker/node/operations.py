@@ -48,11 +48,19 @@ class Operations:
         self._publish = publish
         self._problems = problems
         self.agent: ApplyOperation = self._refuse_without_agent
-        """The function that executes operations, set by `BrokerNode.serve_operations`. The default refuses them all."""
+        """Executes each operation that an agent publishes, during that publish. The default refuses them all.
+
+        What it publishes is stored before the operation is acknowledged. If it raises `Refused` or `InvalidOperation`,
+        so does the publish. If it returns a future, the acknowledgement waits for that, too."""
         self.on_agent_end: Callable[[str], None] = lambda _: None
-        """Set by `BrokerNode.watch_agent_ends`."""
+        """Called with the topic of an agent's heartbeats when the connection that has carried them ends.
+
+        A client that connects for a single heartbeat, such as `mosquitto_pub`, causes no call."""
         self.on_agent_subscriptions: Callable[[str, list[str]], None] = lambda _, __: None
-        """Set by `BrokerNode.watch_agent_subscriptions`."""
+        """Called with the topic of an agent's heartbeats, and the topic filters of the connection that carries them.
+
+        Each heartbeat and each change of the subscriptions causes a call. The filters lack `$share/` and `$past/`.
+        The topic is empty at the end of a connection without heartbeats, which may be an agent's second one."""
         self.unfinished: Future[None] | None = None
         """The most recent operation, if it did not finish during its publish; otherwise None."""
         self._request_sync = request_sync

@@ -49,7 +49,7 @@ def test_failed_sensor_of_a_running_device_is_shown(tmp_path, monkeypatch):
     async def story():
         device = Device(load(path))
         await device.start()
-        shown = device.node.retained_matching
+        shown = device.node.ingress.retained_matching
         await until(
             lambda: any(b"no such port" in report for _, report, _ in shown(STATUS_TOPIC)),
             "the failure",

@@ -283,7 +283,7 @@ def test_device_that_knows_of_its_own_revocation_does_not_repeat_its_reports():
         delivered = watch_statuses(a)
         await fleet.office.revoke("a", a)
         await fleet.wait(10)
-        assert a.device.node.has_revoked_proof(f"{PREFIX}/status/b")
+        assert a.device.node.retained.has_revoked_proof(f"{PREFIX}/status/b")
         assert not delivered
 
     run_fleet(story, 1, [release(PRESENT)], tags="mac")

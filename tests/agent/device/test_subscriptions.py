@@ -32,7 +32,7 @@ async def test_agent_subscribes_to_the_topics_of_its_parts_and_streams_only(tmp_
                 while device.node._publisher._is_deferring:
                     await device.node.committed()
                     await asyncio.sleep(0)
-                if device.node.client_publish(topic, b"1", 0, retained=False):
+                if device.node.ingress.client_publish(topic, b"1", 0, retained=False):
                     found.add(topic)  # it has a clock, so it has not bypassed the agent
             return found
 

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 
 
 def state(device):
-    return json.loads(device.node.retained_entry(CATCH_UP_TOPIC).payload)["state"]
+    return json.loads(device.node.ingress.retained_entry(CATCH_UP_TOPIC).payload)["state"]
 
 
 def follow(device):
@@ -32,7 +32,7 @@ def follow(device):
 
 
 def published_problems(device):
-    report = json.loads(device.node.retained_entry(STATUS_TOPIC).payload)
+    report = json.loads(device.node.ingress.retained_entry(STATUS_TOPIC).payload)
     return [each["kind"] for each in report["problems"]]
 
 

@@ -39,8 +39,7 @@ class Disk(dict):
 def lone_writer(cls, local_device):
     """Return a `StateWriter` without other parts, for a stand-in of `LocalDevice` that also has the world."""
     local_device.node.operation_values = Disk()
-    local_device.node.watch_agent_ends = lambda _: None
-    local_device.node.watch_agent_subscriptions = lambda _: None
+    local_device.node.operations = SimpleNamespace()
     parts = SimpleNamespace(emit=lambda _: None, require=lambda _: SimpleNamespace(writers={}))
     return cls(
         SimpleNamespace(
@@ -66,12 +65,12 @@ class OneDevice:
         self.node = SimpleNamespace(
             device="a", incarnation=incarnation, has_restored=True, has_stopped=False, operation_values=self.disk,
             read_back=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=(), listeners=[]),
-            retained_value=self._retained.get, watch_events=lambda _: None, delays_clients=False,
-            clock=lambda: clock(next(_CLOCKS)), has_neighbours=lambda: False, take_dated_events=dict,
-            committed=self._committed, effects_stored=self._committed, clock_may_lag=False,
-            watch_agent_ends=lambda callback: setattr(self, "end_connection", callback),
-            watch_agent_subscriptions=lambda callback: setattr(self, "subscribe_agent", callback),
-            serve_operations=lambda serve: setattr(self, "_serve", serve),
+            retained_value=self._retained.get, watch_events=lambda _: None,
+            clock=lambda: clock(next(_CLOCKS)), ingress=SimpleNamespace(has_neighbours=lambda: False),
+            take_dated_events=dict,
+            committed=self._committed, effects=SimpleNamespace(stored=self._committed, delays_clients=False),
+            clock_state=SimpleNamespace(may_lag=False),
+            operations=SimpleNamespace(),
         )  # fmt: skip
         local_device = SimpleNamespace(
             device="a",
@@ -110,7 +109,7 @@ class OneDevice:
 
     def on_message(self, topic, payload, *, is_awaited=False):
         """Apply a client's operation, by default at QoS 0."""
-        return self._serve(topic, payload, is_awaited)
+        return self.node.operations.agent(topic, payload, is_awaited)
 
     def deliver(self, message):
         """Apply a message to the world, and tell the parts."""

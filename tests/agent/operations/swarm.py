@@ -24,7 +24,7 @@ async def send(fleet, name, topic, payload="", qos=1):
 async def merged(fleet, name, topic):
     """Return what a new subscriber gets, once the messages on their way have arrived."""
     await asyncio.sleep(0.3)
-    ((_, payload, _),) = fleet.device(name).node.retained_matching(LOCAL + topic)
+    ((_, payload, _),) = fleet.device(name).node.ingress.retained_matching(LOCAL + topic)
     return json.loads(payload)
 
 

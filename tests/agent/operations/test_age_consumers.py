@@ -26,7 +26,7 @@ async def oldest_s(fleet, reporter, reader):
     """Report a rock ten times a second, and return the greatest age that a device sees."""
     ages_ns = []
     for _ in range(30):
-        fleet.device(reporter).node.client_publish(REPORT, ROCK, 0, retained=False)
+        fleet.device(reporter).node.ingress.client_publish(REPORT, ROCK, 0, retained=False)
         await asyncio.sleep(0.1)
         rocks = fleet.device(reader).world.snapshot().objects.values()
         ages_ns += [time.monotonic_ns() - each.at_ns for each in rocks]
@@ -81,6 +81,6 @@ async def test_subscriber_of_the_objects_reads_ages(tmp_path):
             await client.subscribe(LOCAL + "floor/map/objects")
             await device.report_obstacle("r", "rock", 2, 0)
             await until(lambda: device.world.resources("a").reads_ages, "the announcement")
-        await until(lambda: not device.node.list_clients(), "the end of the session")
+        await until(lambda: not device.node.clients.list_clients(), "the end of the session")
         await device.report_obstacle("r", "rock", 2, 0)
         await until(lambda: not device.world.resources("a").reads_ages, "its withdrawal")

@@ -161,7 +161,7 @@ async def test_agents_that_have_said_goodbye_take_bounded_memory():
 async def test_device_that_keeps_delaying_its_clients_still_notices_a_dead_agent():
     async with OneDevice() as device:
         device.on_message("local/flockmq/agent/driver/heartbeat", b"")
-        device.node.delays_clients = True
+        device.node.effects.delays_clients = True
         await asyncio.sleep(GRACE_S_MAX)
         assert device.announced == [{"driver": "up"}]
         await asyncio.sleep(7)

@@ -78,7 +78,7 @@ async def test_only_a_large_fleet_sends_moves_along_the_tree(devices, marks):
             lambda each: isinstance(each, DeliveryEvent) and headers.append(each.header)
         )
         for x in (1, 2):
-            node.set_fleet_size(devices)
+            node.settings.set_fleet_size(devices)
             await fleet.device("a").report_obstacle("r", "rock", x, 1)
         assert [mark_of(each) for each in headers if each and each.lane == 3] == marks
 
@@ -169,7 +169,9 @@ async def test_deferred_report_shares_the_turn_of_a_move():
 async def test_deferred_report_keeps_its_time():
     async with swarm("a", "b", floor={}) as fleet:
         a, b = fleet.device("a"), fleet.device("b")
-        last_s = await repeat(lambda: a.node.client_publish(REPORT, rock(60), 0, retained=False), 1)
+        last_s = await repeat(
+            lambda: a.node.ingress.client_publish(REPORT, rock(60), 0, retained=False), 1
+        )
         await asyncio.sleep(3)
         reported_ns, _ = b.world.floor_state.last_reported["map"]
         assert reported_ns / 1e9 == pytest.approx(last_s, abs=0.05)
@@ -181,7 +183,7 @@ async def test_unchanged_report_moves_a_shared_obstacle_back_at_once():
     async with swarm("a", "b") as fleet:
         for name, x in ("a", 1), ("b", 2), ("a", 1):
             payload = rock(60, x, shared=True)
-            fleet.device(name).node.client_publish(REPORT, payload, 0, retained=False)
+            fleet.device(name).node.ingress.client_publish(REPORT, payload, 0, retained=False)
             assert [each["x_m"] for each in await merged(fleet, "b", "obstacles")] == [x]
 
 
@@ -195,7 +197,7 @@ async def test_repeated_report_does_not_undo_a_later_move_by_a_slow_clock(monkey
     async with swarm("a", "b") as fleet:
         for name, x in ("a", 1), ("a", 1), ("b", 2):
             payload = rock(60, x, shared=True)
-            fleet.device(name).node.client_publish(REPORT, payload, 0, retained=False)
+            fleet.device(name).node.ingress.client_publish(REPORT, payload, 0, retained=False)
             await asyncio.sleep(0.4)
         await asyncio.sleep(DEFERRED_REPORT_MS / 1_000)
         assert [each["x_m"] for each in await merged(fleet, "b", "obstacles")] == [2]

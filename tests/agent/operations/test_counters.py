@@ -21,9 +21,9 @@ class CounterView:
             incarnation=7,
             read_back=ReadBack(),
             clock=lambda: clock(self.at),
-            clock_may_lag=False,
+            clock_state=SimpleNamespace(may_lag=False),
             retained_value=lambda _: None,
-            has_neighbours=lambda: True,
+            ingress=SimpleNamespace(has_neighbours=lambda: True),
         )
         self.world = World(SITE, "shop")
         self.counter = self.world.counter

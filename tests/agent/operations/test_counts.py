@@ -96,7 +96,7 @@ async def test_addition_that_a_full_mesh_refuses_has_no_effect_and_is_tried_agai
         def refuse(*_, **__):
             raise Refused("full")
 
-        monkeypatch.setattr(device.node, "publish_effect", refuse)
+        monkeypatch.setattr(device.node.effects, "publish", refuse)
         with pytest.raises(Refused):
             await send(fleet, "a", "count/rocks/add", {"amount": 1, "id": "x"})
         asyncio.get_running_loop().call_later(2, monkeypatch.undo)

@@ -33,7 +33,7 @@ class Agent:
     async def crash(self, times=1, *, life_s=1, pause_s=2):
         for _ in range(times):
             await self.run(life_s)
-            self._device.end_connection(HEARTBEAT)
+            self._device.node.operations.on_agent_end(HEARTBEAT)
             await asyncio.sleep(pause_s)
 
     @property
@@ -41,10 +41,10 @@ class Agent:
         return [problem.what for problem in self._device.problems.values()]
 
     def subscribe(self, *filters):
-        self._device.subscribe_agent(HEARTBEAT, list(filters))
+        self._device.node.operations.on_agent_subscriptions(HEARTBEAT, list(filters))
 
     def end_other_reader(self):
-        self._device.subscribe_agent("", ["flock/v1/+/inference/a/drive"])
+        self._device.node.operations.on_agent_subscriptions("", ["flock/v1/+/inference/a/drive"])
 
     def watch(self):
         return self._device.parts[LocalAgents].watch_living("drive")
@@ -159,7 +159,7 @@ async def test_agent_that_does_not_return_from_an_intended_restart_is_lost(agent
 
 async def test_agent_is_not_blamed_for_giving_up_on_a_slow_device():
     async with OneDevice() as device:
-        device.node.delays_clients = True
+        device.node.effects.delays_clients = True
         await Agent(device).crash(5)
         assert not device.problems
 

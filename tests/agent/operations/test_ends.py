@@ -128,7 +128,7 @@ def model_input(device, path):
 
 def places_that_show(device, page):
     """Return where a user finds `zelt` without naming it."""
-    initial = device.node.retained_matching
+    initial = device.node.ingress.retained_matching
     filters = (
         LOCAL + "count/+",
         LOCAL + "set/+",

@@ -31,7 +31,7 @@ PUT, RECORD = LOCAL + "table/t/k/put", "flock/v1/home/table/t/k"
 async def test_effect_and_warning(topic, payload, expiry_s, record, warning):
     async with swarm("a") as fleet:
         device, properties = fleet.device("a"), with_expiry(expiry_s) if expiry_s else b""
-        device.node.client_publish(topic, payload, 1, retained=True, properties=properties)
+        device.node.ingress.client_publish(topic, payload, 1, retained=True, properties=properties)
         await asyncio.sleep(3)
         assert device.records("t").get("k") == record
         assert [warning in each for each in problems(fleet, "a")] == ([True] if warning else [])

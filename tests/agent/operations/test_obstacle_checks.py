@@ -3,6 +3,7 @@
 import asyncio
 import json
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -71,7 +72,9 @@ async def test_report_whose_metres_and_degrees_differ_is_named():
 )
 async def test_id_of_several_objects_is_named_while_it_jumps(places, pause_s, clients):
     async with OneDevice() as device:
-        device.node.writers_of = {LOCAL + "obstacle/P0/report": clients}.get
+        device.node.clients = SimpleNamespace(
+            writers_of={LOCAL + "obstacle/P0/report": clients}.get
+        )
         for x in places:
             await report(device, x, pause_s=pause_s)
         problem = device.problems["ids"]
@@ -93,7 +96,7 @@ async def test_id_of_several_objects_is_named_while_it_jumps(places, pause_s, cl
 )  # fmt: skip
 async def test_one_object_is_not_taken_for_several(places, pause_s, clients):
     async with OneDevice() as device:
-        device.node.writers_of = lambda _: ["north", "south"][:clients]
+        device.node.clients = SimpleNamespace(writers_of=lambda _: ["north", "south"][:clients])
         for place in places:
             await report(device, *place, pause_s)
             assert not device.problems

@@ -54,7 +54,7 @@ async def test_counter_at_zero_gives_up_its_place_whoever_has_written_it(steps, 
         assert list(totals.values()) == [[2, 0]] * 50
         world = fleet.device("d").world.snapshot()
         assert len(world.alerts) <= len(world.counts) <= 40
-        assert not fleet.device("d").node.retained_matching(LOCAL + "count/+")
+        assert not fleet.device("d").node.ingress.retained_matching(LOCAL + "count/+")
         await send(fleet, "b", "count/Order 0/add", "7")
         assert await merged(fleet, "a", "count/Order 0") == 7
 
@@ -142,4 +142,4 @@ async def test_merged_values_of_the_fleet_do_not_count_as_those_of_one_writer(mo
         for number in range(40):
             await send(fleet, "ab"[number % 2], f"set/order-{number}/add", "gauze")
         await asyncio.sleep(1)
-        assert len(fleet.device("a").node.retained_matching(LOCAL + "set/+")) == 40
+        assert len(fleet.device("a").node.ingress.retained_matching(LOCAL + "set/+")) == 40

@@ -137,4 +137,4 @@ async def test_operation_with_the_retain_flag_leaves_only_its_effect():
         device = fleet.device("a")
         await device.publish("local/flockmq/table/cells/k/put", b"1", qos=1, retain=True)
         assert device.records("cells") == {"k": 1}
-        assert not list(device.node.retained_matching("local/flockmq/table/#"))
+        assert not list(device.node.ingress.retained_matching("local/flockmq/table/#"))

@@ -85,7 +85,7 @@ def test_tombstone_is_compacted_although_the_clock_is_never_synchronised():
         await fleet.pass_days(11)
         await fleet.wait(70)
         topic = f"flock/v1/{cut.device.world.site}/table/cells/brief"
-        assert [each.device.node.retained_entry(topic) for each in boards] == [None, None]
+        assert [each.device.node.ingress.retained_entry(topic) for each in boards] == [None, None]
 
     run_fleet(story, 1, [release(PRESENT)], tags="")
 

@@ -33,7 +33,7 @@ async def test_publishes_are_refused_by_importance(tmp_path, backlog_bytes, take
         found = set()
         for what, topic, qos in ((0, "t", 0), (1, "t", 1), ("local", "local/t", 0)):
             try:
-                node.client_publish(topic, b"x", qos, retained=False)
+                node.ingress.client_publish(topic, b"x", qos, retained=False)
                 found.add(what)
             except Refused:
                 pass
@@ -51,9 +51,9 @@ async def test_clients_publishing_in_one_turn_leave_room_for_the_device(tmp_path
     async with chain(tmp_path, "a") as (node,):
         Listener(node)
         for _ in range(CLIENTS_BLOCKED_BYTES // 100_000 + 1):
-            node.client_publish("t", bytes(100_000), 1, retained=False)
+            node.ingress.client_publish("t", bytes(100_000), 1, retained=False)
         with pytest.raises(Refused):
-            node.client_publish("t", b"x", 1, retained=False)
+            node.ingress.client_publish("t", b"x", 1, retained=False)
         node.publish_nowait("flock/v1/town/obstacle/a/1", b"{}")
 
 

@@ -250,4 +250,4 @@ async def test_later_time_after_a_reboot_is_trusted_only_with_a_battery(tmp_path
             node = await machine.start()
             node.publish_nowait("later", b"x", qos=1)
             await node.stop()
-            assert node.clock_may_lag != has_battery
+            assert node.clock_state.may_lag != has_battery

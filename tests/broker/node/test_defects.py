@@ -23,8 +23,8 @@ def fail_once(owner, name):
         ("_mesh", "receive", "receiving from neighbours"),
         ("links", "send_frames", "sending to neighbours"),
         ("_publisher", "deliver", "routing messages"),
-        ("_broker", "take_changes", "storing a turn"),
-        ("_broker", "flush", "writing to clients"),
+        ("clients", "take_changes", "storing a turn"),
+        ("clients", "flush", "writing to clients"),
     ],
 )
 async def test_messages_flow_after_a_step_has_failed(part, method, step):

@@ -30,7 +30,7 @@ async def test_message_of_a_client_is_delivered_as_it_was_published(topic, recor
     async with LocalFleet("r1", "b") as fleet:
         got, other = heard(fleet["r1"]._node, topic), fleet["b"]._node
         for message in [(b"go", 0, False), (b'{"speed":1}', 2, False), (b"park", 1, True)]:
-            other.client_publish(topic, message[0], message[1], retained=message[2])
+            other.ingress.client_publish(topic, message[0], message[1], retained=message[2])
             await until(lambda sent=message: sent in got, "the message")
         assert origin_may_publish("b", topic, b"go", 0)
         assert not origin_may_publish("b", topic, record, 0)
@@ -42,7 +42,7 @@ async def test_client_can_neither_write_nor_replace_nor_delete_a_record(topic, r
     async with LocalFleet("r1", "b") as fleet:
         node = fleet[at]._node
         with pytest.raises(PublishForbidden):
-            node.client_publish(topic, record, 1, retained=True)
+            node.ingress.client_publish(topic, record, 1, retained=True)
         fleet[
             "r1"
         ]._node._publisher.reservations.close()  # it would withdraw a reservation without a command
@@ -50,7 +50,7 @@ async def test_client_can_neither_write_nor_replace_nor_delete_a_record(topic, r
         await until(lambda: node.retained_value(topic) == record, "the record")
         got = heard(fleet["b"]._node, topic)
         for payload in (b"go", b""):
-            node.client_publish(topic, payload, 1, retained=True)
+            node.ingress.client_publish(topic, payload, 1, retained=True)
         await until(lambda: (b"", 1, False) in got, "both messages")
         assert (b"go", 1, False) in got
         assert fleet["b"].retained_value(topic) == record

@@ -172,7 +172,7 @@ async def test_own_obstacles_and_counts_are_synced_only_for_somebody_who_waits(t
     assert disk.began == 0
     await a.committed()
     assert disk.began == 1
-    a.client_publish("flock/v1/home/obstacle/a/2", b"{}", 1, retained=False)
+    a.ingress.client_publish("flock/v1/home/obstacle/a/2", b"{}", 1, retained=False)
     await until(lambda: disk.began == 2, "the sync for the client")
     a.publish_nowait("flock/v1/home/count/a/obstacles", b"{}")
     a.publish_nowait("order", b"go", qos=1)
@@ -315,7 +315,7 @@ async def test_losses_past_the_retention_limit_are_reported_and_retained_values_
     b = await started("b", Store(tmp_path / "b"), neighbours=[a])
     await until(lambda: established(b) == {"a"} and not b.joining, "a link")
     await a.publish("gone", b"x", qos=1, retained=True)
-    await until(lambda: list(b.retained_matching("#")), "the retained one")
+    await until(lambda: list(b.ingress.retained_matching("#")), "the retained one")
     await b.stop()
     for number in range(60):
         await a.publish("t", b"%d" % number, qos=1)
@@ -326,7 +326,9 @@ async def test_losses_past_the_retention_limit_are_reported_and_retained_values_
     b = await started("b", Store(tmp_path / "b"), neighbours=[a])
     received = Listener(b)
     await until(lambda: b"99" in received.payloads("t", rebuild=False), "the newest")
-    await until(lambda: list(b.retained_matching("#")) == [("mode", b"59", 1)], "the values")
+    await until(
+        lambda: list(b.ingress.retained_matching("#")) == [("mode", b"59", 1)], "the values"
+    )
     news = [int(payload) for payload in received.payloads("t", rebuild=False)]
     assert news == list(range(news[0], 100))
     assert news[0] > 0

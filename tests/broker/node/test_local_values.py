@@ -24,7 +24,7 @@ async def after_a_kill(fleet):
 
 
 def values_at(node):
-    return {topic: payload for topic, payload, _ in node.retained_matching("local/#")}
+    return {topic: payload for topic, payload, _ in node.ingress.retained_matching("local/#")}
 
 
 @pytest.mark.parametrize(("qos", "answer"), [(1, packets.PUBACK), (2, packets.PUBREC)])

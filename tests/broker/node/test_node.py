@@ -34,11 +34,11 @@ async def test_clients_of_other_devices_receive_any_topic(tmp_path):
 async def test_retained_values_and_deletions_reach_late_subscribers_elsewhere(tmp_path):
     async with chain(tmp_path) as (a, _, c):
         await mosquitto_pub(a.port, "-t", "home/mode", "-m", "night", "-q", "1", "-r")
-        await until(lambda: list(c.retained_matching("home/#")), "retained")
+        await until(lambda: list(c.ingress.retained_matching("home/#")), "retained")
         async with mosquitto_sub(c, "-t", "home/#", "-q", "1") as out:
             assert await lines(out, 1) == [b"home/mode night"]
         await mosquitto_pub(a.port, "-t", "home/mode", "-n", "-q", "1", "-r")
-        await until(lambda: not list(c.retained_matching("home/#")), "deleted")
+        await until(lambda: not list(c.ingress.retained_matching("home/#")), "deleted")
 
 
 @needs_mosquitto

@@ -252,7 +252,7 @@ async def test_reservation_that_is_deleted_just_after_its_owner_died_frees_the_t
         await fleet.kill("r1")
         await fleet["b"].publish(RESERVATION, b"")
         await asyncio.sleep(3.1)
-        assert not fleet["b"]._node.retained_matching(TOPIC)
+        assert not fleet["b"]._node.ingress.retained_matching(TOPIC)
 
 
 @pytest.mark.slow

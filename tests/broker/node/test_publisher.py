@@ -114,15 +114,15 @@ async def test_new_neighbour_gets_what_is_published_from_then_on(tmp_path):
         raw.send(packets.encode_publish("t", b"alone"))
         assert await raw.rest() == []
         assert one.statistics().mesh.counters.get("published", 0) == 0
-        assert not one.has_neighbours()
+        assert not one.ingress.has_neighbours()
         other = await start("b", tmp_path, [one])
         received = Listener(other)
         await until(lambda: "a" in established(other) and not other.joining, "a link")
         raw.send(packets.encode_publish("t", b"together"))
         await until(lambda: received.payloads("t") == [b"together"], "the message")
-        assert one.has_neighbours()  # so clients leave it time
+        assert one.ingress.has_neighbours()  # so clients leave it time
         await other.stop()
-        await until(lambda: not one.has_neighbours(), "the link to go")
+        await until(lambda: not one.ingress.has_neighbours(), "the link to go")
         raw.send(packets.encode_subscribe(1, [("t", 0)]), packets.encode_publish("t", b"alone"))
         assert (await raw.rest())[-1][2].endswith(b"alone")
     await one.stop()
@@ -160,10 +160,10 @@ async def test_deleted_values_are_not_counted_as_retained():
     async with LocalFleet("a") as fleet:
         node = fleet["a"]
         await node.publish("kept", "on", retain=True)
-        count = node._node.retained_count()
+        count = node._node.ingress.retained_count()
         for payload in ("on", ""):
             await node.publish("deleted", payload, retain=True)
-        assert node._node.retained_count() == count
+        assert node._node.ingress.retained_count() == count
 
 
 @pytest.mark.interpreted

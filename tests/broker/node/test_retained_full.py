@@ -45,7 +45,7 @@ async def test_value_that_does_not_fit_is_delivered_and_replaces_the_old_one(
 ):
     async with chain(tmp_path, "ab") as (a, b), session(a, present=False) as client:
         await publish(client, ("home/0", b"old"), ("home/1", b"old"))
-        await until(lambda: len(b.retained_matching("#")) == 2, "both values")
+        await until(lambda: len(b.ingress.retained_matching("#")) == 2, "both values")
         received = Listener(b)
         values = [("home/2", b"new"), ("home/0", b"now"), ("home/1", b"longer than before")]
         await publish(client, *values, (COUNT, b"1"), (STATUS, b"up"), (COUNT, b"1234567"))
@@ -55,7 +55,7 @@ async def test_value_that_does_not_fit_is_delivered_and_replaces_the_old_one(
             ("home/1", b""),
             values[2],
         ]
-        assert {t: payload for t, payload, _ in b.retained_matching("#")} == {
+        assert {t: payload for t, payload, _ in b.ingress.retained_matching("#")} == {
             "home/0": b"now",
             STATUS: b"up",
             COUNT: b"1",  # better than none

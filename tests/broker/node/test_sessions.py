@@ -154,7 +154,7 @@ async def test_retained_messages_not_yet_sent_arrive_after_a_restart(tmp_path):
     async with session(node, present=False) as sub:
         await subscribe(sub, "r/#", 1)  # and none is acknowledged
         await node.committed()
-        node._broker._router.release_session = lambda *_: None  # as if it were killed now
+        node.clients._router.release_session = lambda *_: None  # as if it were killed now
     await node.stop()
 
     node = await start("a", tmp_path)

@@ -61,13 +61,13 @@ def held(node):
     """Return how many messages a device holds that nobody has reported as done."""
     return sum(
         len(group.messages.by_id)
-        for group in node._broker._router.shared_subscriptions._groups.values()
+        for group in node.clients._router.shared_subscriptions._groups.values()
     )
 
 
 def known_members(node):
     """Return the other devices of which a device knows members."""
-    others = node._broker._router.shared_subscriptions._others._announced
+    others = node.clients._router.shared_subscriptions._others._announced
     return [device for device, (_, members) in others.items() if members]
 
 
@@ -114,7 +114,7 @@ async def test_split_network_processes_everything_and_repeats_nothing_when_it_he
         await until(lambda: counts(one, other) == (50, 50), "both sides")
         a.fault_switch.restore()
         b.fault_switch.restore()
-        await until(lambda: a.has_neighbours() and b.has_neighbours(), "the link")
+        await until(lambda: a.ingress.has_neighbours() and b.ingress.has_neighbours(), "the link")
         await publish(a, range(50, 60))
         await until(
             lambda: all(len(set(each.payloads("jobs"))) == 60 for each in heard),
@@ -133,7 +133,7 @@ async def test_device_that_stops_reports_what_is_done(tmp_path, monkeypatch):
     async with graph(tmp_path, [("a", "b")]) as nodes:
         workers = [await Worker.at(node, name) for name, node in nodes.items()]
         groups = [
-            next(iter(n._broker._router.shared_subscriptions._groups.values()))
+            next(iter(n.clients._router.shared_subscriptions._groups.values()))
             for n in nodes.values()
         ]
         await until(lambda: all(len(group.members) == 2 for group in groups), "both members")

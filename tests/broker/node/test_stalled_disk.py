@@ -177,10 +177,10 @@ async def test_neighbours_get_qos_2_only_when_it_is_stored(row, is_first):
 async def test_origin_is_not_told_that_an_unwritten_message_is_passed_on(row):
     await stall(row)
     for _ in range(3):
-        assert not row.a.is_replicated()
+        assert not row.a.replication.is_replicated()
         await pass_pose(row)
     row.disk.resume()
-    await until(row.a.is_replicated, "the digest")
+    await until(row.a.replication.is_replicated, "the digest")
 
 
 @pytest.mark.parametrize("durability", Durability)

@@ -66,7 +66,7 @@ async def relay(row, topic=REPORT, payload=SCAN, **options):
 
 
 async def test_reader_and_the_task_that_it_wakes_run_before_the_commit(row):
-    row.b.add_reader(UNREAD.__eq__)
+    row.b.demand.add_reader(UNREAD.__eq__)
     await relay(row, UNREAD)
     await until(lambda: "commit" in row.steps, "the commit")
     assert row.steps[:3] == [UNREAD, "woken", "commit"]
@@ -121,19 +121,19 @@ async def test_other_messages_never_wait_and_follow_their_commit(busy, topic, pa
 @pytest.mark.parametrize("is_update", [False, True])
 async def test_untracked_obstacle_wakes_a_model_before_the_commit(busy, is_update):
     busy.b.subscribe(wake_in(busy.steps), waits_for_disk=False, takes_samples=True)
-    busy.a.set_fleet_size(FLOODED_DEVICES_MAX + 1)
-    busy.a.publish_effect(OBSTACLE, UNTRACKED, retained=False, is_update=is_update)
+    busy.a.settings.set_fleet_size(FLOODED_DEVICES_MAX + 1)
+    busy.a.effects.publish(OBSTACLE, UNTRACKED, retained=False, is_update=is_update)
     await asyncio.sleep(0.005)
     assert busy.steps[:3] == ["model", "commit", OBSTACLE]
 
 
 @pytest.mark.parametrize("qos", [0, 1])
 async def test_own_agents_obstacle_wakes_a_model_before_the_commit(row, qos):
-    row.b.serve_operations(report_with(row.b))
+    row.b.operations.agent = report_with(row.b)
     row.b.subscribe(
         wake_in(row.steps), prefixes=("flock/",), waits_for_disk=False, takes_samples=True
     )
-    row.b.client_publish("local/flockmq/obstacle/person/report", b"{}", qos, retained=False)
+    row.b.ingress.client_publish("local/flockmq/obstacle/person/report", b"{}", qos, retained=False)
     await asyncio.sleep(0.005)
     assert row.steps[:2] == ["model", "commit"]
 
@@ -146,7 +146,7 @@ def note_sends(row):
 async def test_neighbours_obstacle_starts_the_model_before_it_is_relayed(row):
     row.b.subscribe(wake_in(row.steps), waits_for_disk=False, takes_samples=True)
     note_sends(row)
-    row.a.publish_effect(OBSTACLE, UNTRACKED, retained=False)
+    row.a.effects.publish(OBSTACLE, UNTRACKED, retained=False)
     await asyncio.sleep(0.005)
     assert row.steps[:3] == ["model", "send", "commit"]
 
@@ -154,9 +154,9 @@ async def test_neighbours_obstacle_starts_the_model_before_it_is_relayed(row):
 @pytest.mark.parametrize("is_read", [False, True])
 async def test_own_pose_starts_the_model_that_reads_it_before_it_is_sent(row, is_read):
     pose = "flock/v1/home/sensor/b/pose"
-    row.b.add_reader(lambda _: is_read)
+    row.b.demand.add_reader(lambda _: is_read)
     note_sends(row)
-    row.b.client_publish(pose, b"{}", 0, retained=False)
+    row.b.ingress.client_publish(pose, b"{}", 0, retained=False)
     await asyncio.sleep(0.005)
     assert row.steps[:3] == ([pose, "woken", "send"] if is_read else ["send", pose, "woken"])
 
@@ -165,11 +165,13 @@ async def test_own_pose_starts_the_model_that_reads_it_before_it_is_sent(row, is
 async def test_small_fleet_sends_the_first_report_of_a_burst_before_the_next_is_read(
     row, devices, sends
 ):
-    row.b.set_fleet_size(devices)
-    row.b.serve_operations(report_with(row.b))
+    row.b.settings.set_fleet_size(devices)
+    row.b.operations.agent = report_with(row.b)
     note_sends(row)
     for _ in range(3):
-        row.b.client_publish("local/flockmq/obstacle/person/report", b"{}", 0, retained=False)
+        row.b.ingress.client_publish(
+            "local/flockmq/obstacle/person/report", b"{}", 0, retained=False
+        )
         assert row.steps == ["send"] * sends
     await asyncio.sleep(0.005)
     assert row.steps.count("send") == sends + 1
@@ -180,9 +182,11 @@ async def test_busy_node_stores_a_report_at_the_tick_unless_it_is_acknowledged(t
     async with chain(tmp_path) as (node, *_):
         await asyncio.sleep(3.3)
         await asyncio.sleep(seconds_to_tick(0.2, time.monotonic_ns()) + 0.001)
-        node.serve_operations(report_with(node))
+        node.operations.agent = report_with(node)
         for each in [0] * BUSY_TURNS + [qos]:
-            node.client_publish("local/flockmq/obstacle/person/report", b"{}", each, retained=False)
+            node.ingress.client_publish(
+                "local/flockmq/obstacle/person/report", b"{}", each, retained=False
+            )
             await asyncio.sleep(0.005)
         assert node._turn.owes_commit() == (not qos)
         await asyncio.sleep(TICK_NS / 1e9)
@@ -192,7 +196,7 @@ async def test_busy_node_stores_a_report_at_the_tick_unless_it_is_acknowledged(t
 def report_with(node):
     def apply(*_):
         topic = OBSTACLE.replace("/a/", f"/{node.device}/")
-        node.publish_effect(topic, UNTRACKED, retained=False)
+        node.effects.publish(topic, UNTRACKED, retained=False)
 
     return apply
 
@@ -215,7 +219,7 @@ async def test_event_with_a_reader_reaches_the_world_after_deferred_events_of_it
         waits_for_disk=False,
         takes_samples=True,
     )
-    busy.b.add_reader(f"{OBSTACLE}-2".__eq__)
+    busy.b.demand.add_reader(f"{OBSTACLE}-2".__eq__)
     for number in (1, 2):
         await relay(busy, f"{OBSTACLE}-{number}", TRACKED)
     assert busy.steps[:5] == ["1", "2", "commit", f"{OBSTACLE}-1", f"{OBSTACLE}-2"]
@@ -233,8 +237,8 @@ async def test_report_overtakes_deferred_events_but_no_value_of_its_origin(busy)
 @pytest.mark.parametrize("devices", [3, FLOODED_DEVICES_MAX + 1])
 @pytest.mark.parametrize("is_read", [False, True])
 async def test_report_never_waits_for_the_commit_of_its_scans_events(busy, devices, is_read):
-    busy.a.set_fleet_size(devices)
-    busy.b.add_reader(lambda _: is_read)
+    busy.a.settings.set_fleet_size(devices)
+    busy.b.demand.add_reader(lambda _: is_read)
     busy.a.publish_nowait(OBSTACLE, TRACKED)
     await relay(busy)
     assert busy.steps == [REPORT, "woken", *["commit", OBSTACLE, "woken"] * is_read]
@@ -246,7 +250,7 @@ async def test_lost_datagram_ends_the_mute_before_the_tick(row):
     row.a.datagrams.sender.add(make_channel("b", secret, is_origin=True), time.monotonic_ns())
     row.b.datagrams.receiver.add(make_channel("a", secret, is_origin=False))
     row.b.interests.add("a", REPORT, NEVER_NS)
-    row.a.sample(REPORT, 2_000)
+    row.a.demand.sample(REPORT, 2_000)
     row.a.datagrams.send_with((air := []).append)
 
     async def scan(*, is_lost=False):
@@ -297,7 +301,7 @@ async def test_small_fleet_gets_tracked_events_around_a_silent_link_at_once(
     row.a.dial(Neighbour("c", "127.0.0.1", row.c.port))
     for _ in range(300):  # a tree forms, in which b or c depends on one link
         await relay(row)
-    row.a.set_fleet_size(devices)
+    row.a.settings.set_fleet_size(devices)
     waits_ns, arrived = [], asyncio.Queue()
     row.c.subscribe(lambda _: arrived.put_nowait(time.monotonic_ns()), prefixes=(OBSTACLE,))
     for neighbour in ("a", "b"):
@@ -356,7 +360,7 @@ async def test_own_report_of_a_pausing_device_ends_its_turn_without_being_asked(
 
 async def test_failing_reader_is_a_defect_and_loses_no_message(row):
     failures = [0]
-    row.b.add_reader(lambda _: bool(failures and 1 / failures.pop()))
+    row.b.demand.add_reader(lambda _: bool(failures and 1 / failures.pop()))
     await relay(row, UNREAD)
     assert UNREAD in row.steps
     assert list(row.b.statistics().defects) == ["b asking readers"]

@@ -30,7 +30,7 @@ def made_at(node, *topics):
 async def test_scan_behind_a_refused_picture_counts_from_the_refusal(tmp_path):
     async with chain(tmp_path, "a") as (node,), client(SimpleNamespace(broker=node)) as detector:
         made, refused_ns = made_at(node, SCAN), []
-        publisher = node._broker.router.publisher
+        publisher = node.clients.router.publisher
         ingress = publisher._ingress
 
         def refuse_at_first(topic, *arguments, **options):
@@ -53,8 +53,8 @@ async def test_age_of_a_pose_includes_its_wait_on_all_devices():
     async with LocalFleet("a", "b") as fleet:
         node, since_ns = fleet["a"]._node, time.monotonic_ns() - 800 * MS
         made = [made_at(fleet[name]._node, POSE) for name in "ab"]
-        node.client_publish(POSE, b"old", 0, retained=False, since_ns=since_ns)
-        node.client_publish(POSE, b"new", 0, retained=False)
+        node.ingress.client_publish(POSE, b"old", 0, retained=False, since_ns=since_ns)
+        node.ingress.client_publish(POSE, b"new", 0, retained=False)
         await until(lambda: all(len(each) == 2 for each in made), "both poses")
         for each in made:
             assert each[b"old"] <= since_ns < each[b"new"] - 700 * MS

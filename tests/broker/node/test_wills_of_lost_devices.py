@@ -40,13 +40,13 @@ def quick(monkeypatch):
 def hurry(*nodes):
     """Let clients be silent for a moment only. Questions to the mesh are answered as late as usual."""
     for node in nodes:
-        copies = node._broker._will_replicator
+        copies = node.clients._will_replicator
         copies._limits = replace(copies._limits, reconnect_s=0.2)
 
 
 def copies(node):
     """Return the topics of the wills that a node keeps for its neighbours."""
-    neighbours = node._broker._will_replicator._neighbours.values()
+    neighbours = node.clients._will_replicator._neighbours.values()
     return [copy.topic for each in neighbours for copy in each.copies.values()]
 
 
@@ -78,7 +78,7 @@ async def test_one_neighbour_publishes_the_will_and_a_device_that_is_back_restor
             cut(a, [b, c])
             await until(lambda: all(each.payloads(TOPIC) for each in heard), "the wills")
             await until(lambda: copies(b) + copies(c) == [], "both neighbours")
-            taken = [node._broker._router.wills for node in (b, c)]
+            taken = [node.clients._router.wills for node in (b, c)]
             await until(lambda: not any(each._due for each in taken), "the report")
             assert all(each.payloads(TOPIC)[-1] == b"offline" for each in heard)
             published = [m for m in heard[0].received if m.payload == b"offline"]
@@ -101,7 +101,7 @@ async def test_device_that_is_reached_through_others_is_not_lost(tmp_path):
             b.fault_switch.silence(["a"])
             await until(lambda: not copies(b), "the answer through the third device")
             assert copies(c) == [TOPIC]
-            assert not b._broker._router.wills._due
+            assert not b.clients._router.wills._due
 
 
 @pytest.mark.slow
@@ -130,7 +130,7 @@ async def test_will_that_two_neighbours_publish_reaches_each_subscriber_once(tmp
             await until(
                 lambda: {n.retained_value(TOPIC) for n in (a, b, c)} == {b"online"}, "the value"
             )
-            assert not any(node._broker._router.wills._due for node in (b, c))
+            assert not any(node.clients._router.wills._due for node in (b, c))
 
 
 @pytest.mark.slow
@@ -149,7 +149,7 @@ async def test_program_that_said_goodbye_or_has_moved_has_no_will(tmp_path):
             async with program(c, "moving", ("moved", b"gone", 1, False)):
                 cut(a, [b])
                 await until(lambda: heard.payloads("stayed"), "the will of the lost program")
-                await until(lambda: not b._broker._router.wills._due, "the answer")
+                await until(lambda: not b.clients._router.wills._due, "the answer")
                 assert heard.payloads("moved") == []
                 assert heard.payloads(TOPIC)[-1] == b"online"
 
@@ -174,7 +174,7 @@ async def test_program_restarted_elsewhere_with_another_will_is_not_reported_as_
                 await until(lambda: len(heard.payloads(TOPIC)) > 3, "the programs")
                 cut(a, [b])
                 await until(lambda: heard.payloads("devices/a")[-1] == b"gone", "its will")
-                await until(lambda: not b._broker._router.wills._due, "the answer")
+                await until(lambda: not b.clients._router.wills._due, "the answer")
                 assert set(heard.payloads(TOPIC)) == {b"online"}
 
 
@@ -185,7 +185,7 @@ async def test_board_that_has_moved_on_with_another_id_is_not_reported_as_lost(t
 
     async with chain(tmp_path, "abc") as (a, b, c):
         hurry(a, b, c)
-        heard, there = Listener(c), c._broker._router.wills
+        heard, there = Listener(c), c.clients._router.wills
         async with program(a, "esp-1"):
             await until(lambda: copies(b) == [TOPIC] and heard.payloads(TOPIC), "the copy")
             async with program(c, "esp-2"):
@@ -193,7 +193,7 @@ async def test_board_that_has_moved_on_with_another_id_is_not_reported_as_lost(t
                 if not is_new:
                     there._by_session["esp-2"] = there._by_session["esp-2"]._replace(connected=1)
                 cut(a, [b])
-                taken = b._broker._router.wills
+                taken = b.clients._router.wills
                 await until(lambda: len(copies(b)) == 1 and not taken._due, "the answer")
                 if not is_new:
                     await until(lambda: b"offline" in heard.payloads(TOPIC), "the will")
@@ -206,7 +206,7 @@ async def test_board_that_has_moved_on_with_another_id_is_not_reported_as_lost(t
 async def test_program_that_said_goodbye_while_its_device_was_cut_off_has_no_will(tmp_path):
     async with chain(tmp_path, "abc") as (a, b, _):
         hurry(b)
-        heard, taken = Listener(b), b._broker._router.wills
+        heard, taken = Listener(b), b.clients._router.wills
         taken._limits = replace(taken._limits, will_answer_s=1_000.0)
         hurry(a)
         async with program(a) as one:
@@ -272,8 +272,8 @@ async def test_device_that_starts_again_publishes_no_will_a_second_time(tmp_path
         await until(lambda: heard.payloads(TOPIC)[-1] == b"offline", "the will")
         again = await start("a", tmp_path, [b])
         try:
-            assert again._broker._router.wills._due
-            await until(lambda: not again._broker._router.wills._due, "the report")
+            assert again.clients._router.wills._due
+            await until(lambda: not again.clients._router.wills._due, "the report")
             assert heard.payloads(TOPIC) == [b"online", b"offline"]
         finally:
             await again.stop()

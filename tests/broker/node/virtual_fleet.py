@@ -43,7 +43,7 @@ class Program:
         self.connections += 1
         self._since_s = asyncio.get_running_loop().time()
         self.device, self._node = device, self._fleet.nodes[device]
-        router, output = self._node._broker._router, _Output(self)
+        router, output = self._node.clients._router, _Output(self)
         session, _ = router.open_session(self.name, output, clean=True)
         session.sent_id = self.name
         topic = will_on or (self.topic if self._retained else f"{self.name}/lost")
@@ -83,7 +83,7 @@ class _Output:
         held, self.held = self.held, None
         if held is None or self._node._turn.closed:
             return
-        router = self._node._broker._router
+        router = self._node.clients._router
         router.release_session(router.sessions[held.session], self)
         if lost:
             router.wills.client_lost(held, silent_s=silent_s)
@@ -125,7 +125,7 @@ class VirtualFleet:
             wall_ms, now_ns = time.time_ns() // 1_000_000 + skew_ms, time.monotonic_ns()
             node._mesh.set_wall_clock(wall_ms, now_ns, synchronised=True)
         node.subscribe(lambda batch: self._hear(name, batch))
-        broker = node._broker
+        broker = node.clients
         broker._router.wills.start(broker._router.sessions)
         node.request_flush()
 
@@ -139,8 +139,8 @@ class VirtualFleet:
         node = self.nodes[name]
         self._network.remove(name, is_silent=True)
         node._turn.close()
-        node._broker._router.wills.close()
-        node._broker._will_replicator.close()
+        node.clients._router.wills.close()
+        node.clients._will_replicator.close()
         node._commits._store.close()
 
     async def _dial(self):

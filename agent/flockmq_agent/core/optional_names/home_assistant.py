@@ -42,7 +42,7 @@ def prefix_problem(config: HomeAssistantConfig | None) -> str:
 def home_assistant_topics(node: BrokerNode, site: str, device: str) -> list[str]:
     """Return a device's retained Home Assistant topics under any prefix, with the discovery topic first."""
     ends = topics_below("", site, device)
-    values = node.retained_entries("#")
+    values = node.retained.entries("#")
     return sorted(topic for topic, payload, _ in values if payload and topic.endswith(ends))
 
 

@@ -54,18 +54,18 @@ class LocalDevice:
         """Publish the effect of an agent's operation, and return its clock.
 
         It counts as the client's own message: it is synced before an acknowledgement, and waits for slow neighbours.
-        See `BrokerNode.publish_effect` for `is_update` and `may_shed`.
+        See `Effects.publish` for `is_update` and `may_shed`.
 
         Raises:
             OperationRefused: The value should be retained, and there is no room for it.
             Refused: The mesh is full; try again later.
         """
         retained = bool(classify(topic).retained)
-        if retained and not self.node.can_retain(topic, payload):
+        if retained and not self.node.retained.has_room(topic, payload):
             raise OperationRefused(
                 "the fleet's retained values fill their quota", "delete unused counters and sets"
             )
-        return self.node.publish_effect(
+        return self.node.effects.publish(
             topic, payload, retained=retained, is_update=is_update, may_shed=may_shed
         )
 

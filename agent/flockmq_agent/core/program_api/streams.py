@@ -58,10 +58,10 @@ class MessageStreams:
             )
         if self._open is None:
             self._open = WeakKeyDictionary()
-            self._node.add_reader(
+            self._node.demand.add_reader(
                 lambda topic: any(stream.reads(topic) for stream in self._open or ())
             )
-            self._node.add_subscriber(self._topic_filters)
+            self._node.demand.add_subscriber(self._topic_filters)
         if matched != topic_filter:
             stream: MessageStream = self._join(topic_filter, session)
         else:
@@ -69,7 +69,7 @@ class MessageStreams:
         self._open[stream] = topic_names.filter_prefix(matched)
         self._node.unsubscribe(self._offer)
         self._node.subscribe(self._offer, prefixes=tuple(self._open.values()), takes_samples=True)
-        self._node.review_interest()
+        self._node.ingress.review_interest()
         if self._is_closed:
             stream.close()
         return stream
@@ -99,11 +99,13 @@ class MessageStreams:
             for message in () if has_newer else self._retained(topic_filter):
                 stream.offer(message)
 
-        is_deferred = node.defer_initial(topic_filter, offer_sample)
+        is_deferred = node.ingress.defer_initial(topic_filter, offer_sample)
         current = [] if is_deferred else self._retained(topic_filter)
         initial = [(message, node.leased_topics.end_ns(message.topic)) for message in current]
         retained = [message for message, ends_ns in initial if ends_ns <= now_ns]
-        entries = {message.topic: node.retained_entry(message.topic) for message in retained}
+        entries = {
+            message.topic: node.ingress.retained_entry(message.topic) for message in retained
+        }
         versions = {topic: entry.version for topic, entry in entries.items() if entry}
         stream = MessageStream(topic_filter, retained, versions)
         for message, ends_ns in initial:
@@ -135,11 +137,11 @@ class MessageStreams:
         is_leased = self._node.leased_topics.end_ns
         return [
             Message(topic, payload, cast("QoS", qos), not is_leased(topic), self._origin(topic))
-            for topic, payload, qos in self._node.retained_matching(topic_filter)
+            for topic, payload, qos in self._node.ingress.retained_matching(topic_filter)
         ]
 
     def _origin(self, topic: str) -> str:
-        entry = self._node.retained_entry(topic)
+        entry = self._node.ingress.retained_entry(topic)
         return self._node.device if entry is None else entry.origin
 
     def _offer(self, batch: list[Delivered]) -> None:
@@ -151,7 +153,7 @@ class MessageStreams:
             if delivery.rebuild:
                 # The message predates this node's start. Pass it on only if it is the current retained value: the mesh
                 # delivers a retained value only if it is new to this node.
-                entry = self._node.retained_entry(delivery.topic)
+                entry = self._node.ingress.retained_entry(delivery.topic)
                 if entry is None or entry.version != version:
                     continue
             qos = cast("QoS", delivery.qos)

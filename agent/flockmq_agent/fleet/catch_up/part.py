@@ -132,7 +132,7 @@ class CatchUpPart(Part, CatchesUp):
         while True:
             self._links_changed.clear()
             awaited = self._awaited() if self._world.catch_up == CATCHING_UP else []
-            if awaited and (matching := self._node.caught_up_with(awaited)):
+            if awaited and (matching := self._node.replication.caught_up_with(awaited)):
                 await self._node.delivered()
                 if not self._links_changed.is_set():
                     self._links.update(dict.fromkeys(matching, True))

@@ -67,7 +67,7 @@ class FloorInterest:
         """Derive what the device wants now, and whether it samples."""
         node, world, now_ns = self._node, self._world, time.monotonic_ns()
         # In a dead spot all observers vanish, and the same ones are needed at once afterwards.
-        if not node.has_neighbours():
+        if not node.ingress.has_neighbours():
             self._alone_ns = now_ns
         elif now_ns - self._alone_ns > INTEREST_NS:
             self._surroundings.forget_silent(now_ns)
@@ -81,10 +81,10 @@ class FloorInterest:
         )
         self._renew_interests(now_ns + INTEREST_NS)
         if before.distant - self._topic_needs.distant:
-            node.review_interest()
+            node.ingress.review_interest()
         self._is_sampling = self._surroundings.has_observers
         for topic in self._sampled:
-            node.sample(topic, SAMPLE_MS if self._is_sampling else 0)
+            node.demand.sample(topic, SAMPLE_MS if self._is_sampling else 0)
         if self._urgency_checks:
             self._zones = {
                 frame: [(Box.around(outline), outline) for outline in floor.outlines.values()]
@@ -121,7 +121,7 @@ class FloorInterest:
             check = self._urgency_checks.get(topic) or UrgencyCheck(self._slack_m)
             self._urgency_checks[topic] = check
             is_urgent = check.is_urgent(observer, self._zones.get(observer.report.frame, ()))
-            self._node.sample(
+            self._node.demand.sample(
                 topic,
                 sample_interval_ms(observer.report) if self._is_sampling else 0,
                 is_news=is_urgent,

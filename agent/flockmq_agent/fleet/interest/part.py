@@ -55,8 +55,8 @@ class InterestPart(Part):
 
     def report(self, report: dict[str, Any]) -> None:
         node = self._context.node
-        if node.muted_topics:
-            report["sampled_topics"] = node.muted_topics
+        if node.demand.muted_topics:
+            report["sampled_topics"] = node.demand.muted_topics
         if self._client is not None:
             sender, receiver = node.datagrams.sender, node.datagrams.receiver
             without_room = sorted(self._interest.without_room) if self._interest else []

@@ -95,7 +95,9 @@ class MergedValuesPart(Part):
         self._is_running = False
 
     def current(self, topic_filter: str) -> CurrentValues:
-        if (empty := _empty_payload(topic_filter)) and not self._node.retained_entry(topic_filter):
+        if (empty := _empty_payload(topic_filter)) and not self._node.ingress.retained_entry(
+            topic_filter
+        ):
             yield topic_filter, empty, 0
         if topic_filter.startswith("local/") and topic_matcher(topic_filter)(OBSTACLES_TOPIC):
             payload = obstacle_list(self._world.snapshot())
@@ -123,7 +125,7 @@ class MergedValuesPart(Part):
             self._compare_soon()
 
     def _on_obstacle(self, *_: object) -> None:
-        if self._obstacles != b"[]" or self._node.has_subscribers(OBSTACLES_TOPIC):
+        if self._obstacles != b"[]" or self._node.demand.has_subscribers(OBSTACLES_TOPIC):
             self._obstacles_changed.set()
 
     def _compare_soon(self, *_: object) -> None:
@@ -137,7 +139,7 @@ class MergedValuesPart(Part):
             return
         for topic, before in self._world.retained.topics.items():
             parent, _, name = topic.rpartition("/")
-            if entry := self._node.retained_entry(topic):
+            if entry := self._node.ingress.retained_entry(topic):
                 self._world.retained.set(topic, entry.payload)
             elif before or name in self._published.get(parent, ()):
                 self._world.retained.set(topic, _empty_payload(topic))
@@ -190,7 +192,7 @@ class MergedValuesPart(Part):
             await self._obstacles_changed.wait()
             self._obstacles_changed.clear()
             self._world.expire_until(time.monotonic_ns())
-            is_wanted = self._node.has_subscribers(OBSTACLES_TOPIC)
+            is_wanted = self._node.demand.has_subscribers(OBSTACLES_TOPIC)
             payload = obstacle_list(self._world.snapshot()) if is_wanted else b"[]"
             if payload != self._obstacles:
                 with suppress(Refused):  # the next comparison tries again

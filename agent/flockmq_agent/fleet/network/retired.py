@@ -85,9 +85,9 @@ class RetiredDevices:
         """
         local_device, node = self._local_device, self._local_device.node
         for topic, payload, _ in list(
-            node.retained_entries(f"flock/v1/{local_device.site}/status/+")
+            node.retained.entries(f"flock/v1/{local_device.site}/status/+")
         ):
-            if payload and node.has_revoked_proof(topic):
+            if payload and node.retained.has_revoked_proof(topic):
                 with suppress(ValueError, RecursionError, Refused):  # the next call tries again
                     status = msgspec.json.decode(payload, type=Status)
                     # If this device is the revoked one, it would replace its own reports for ever.

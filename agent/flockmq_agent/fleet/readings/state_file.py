@@ -157,8 +157,8 @@ class ReadingsFile:
         neighbour may have had the same power cut, so the ages are then only lower bounds.
         """
         node = self._local_device.node
-        return not node.clock_may_lag or (
-            bool(node.progress().neighbours)
+        return not node.clock_state.may_lag or (
+            bool(node.replication.progress().neighbours)
             and all(reading.age_ms >= UNCERTAIN_AGE_MS for reading in self._aged())
         )
 

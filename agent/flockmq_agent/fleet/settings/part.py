@@ -65,13 +65,13 @@ class SettingsPart(Part, OverridesConfig):
     async def start(self) -> None:
         """Restore the stored settings, and apply those that the mesh currently retains."""
         if self.trust is not None:  # a key replaced for a model is invalid for settings too
-            for topic, payload, _ in self._local_device.node.retained_entries("flock/v1/+/model/+"):
+            for topic, payload, _ in self._local_device.node.retained.entries("flock/v1/+/model/+"):
                 self.trust.learn_key(topic, payload)
         if (self._state / SETTING.file).exists():
             self._loaded()
         for kind in ("unconfirmed-setting", "setting", "device-setting"):
             topics = f"flock/v1/{self._local_device.site}/{kind}/#"
-            for topic, payload, _ in self._local_device.node.retained_entries(topics):
+            for topic, payload, _ in self._local_device.node.retained.entries(topics):
                 self._take(topic, payload)
 
     def in_force(self) -> dict[str, str]:

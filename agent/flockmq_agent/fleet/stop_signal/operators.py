@@ -131,7 +131,7 @@ class OperatorWatch:
 
     def _links(self) -> dict[str, bool]:
         """Return for each neighbour whether this device has caught up with it."""
-        matching = self._node.caught_up_with(sorted(self._neighbours))
+        matching = self._node.replication.caught_up_with(sorted(self._neighbours))
         return {name: name in matching for name in self._neighbours}
 
     def _changed(self) -> None:

@@ -98,7 +98,9 @@ class StopSignalPart(Part):
         if not self._is_robot:
             return resources
         stop, reasons = self._announced = self._state()
-        is_unused = self._is_new_rover and not self._local_device.node.has_had_program()
+        is_unused = (
+            self._is_new_rover and not self._local_device.node.clients.router.has_had_program
+        )
         return msgspec.structs.replace(
             resources,
             stop=stop,

@@ -72,7 +72,7 @@ class StopReplica:
                 self._set.add(self._with_operator(read_order(self._site, payload)))
         self.take(self._settings.payload_of(STOP_SETTING), was_accepted=True)
         for topic_filter in self._topic, order_filter(self._site):
-            for _, payload, _ in self._node.retained_entries(topic_filter):
+            for _, payload, _ in self._node.retained.entries(topic_filter):
                 self.take(payload)
 
     def take(self, payload: bytes, *, was_accepted: bool = False) -> Order | None:
@@ -97,7 +97,7 @@ class StopReplica:
 
     def share(self) -> None:
         """Publish the orders that the mesh lacks, and delete those that no longer matter."""
-        retained = self._node.retained_entries(order_filter(self._site))
+        retained = self._node.retained.entries(order_filter(self._site))
         missing = dict(self._set.orders)
         for topic, payload, _ in list(retained):
             order_id = parse(topic)["id"]

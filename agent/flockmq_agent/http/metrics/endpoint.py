@@ -60,7 +60,7 @@ class MetricsCollector(Collector):
     def collect(self) -> Families:
         """Return all metrics except the standard process metrics."""
         yield from node_metrics(self._node.statistics())
-        yield from identity_metrics(self._node.admission.trust)
+        yield from identity_metrics(self._node.clients.admission.trust)
         yield from world_metrics(self._world)
         yield from report_metrics(self._report())
         yield histograms(

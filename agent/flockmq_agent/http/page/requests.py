@@ -164,7 +164,9 @@ class PageRequests:
 
     async def _list_clients(self, request: web.Request) -> web.Response:
         check_read_access(client_of(request))
-        return _json(msgspec.json.encode([row._asdict() for row in self._node.list_clients()]))
+        return _json(
+            msgspec.json.encode([row._asdict() for row in self._node.clients.list_clients()])
+        )
 
     async def _show_history(self, request: web.Request) -> web.Response:
         answers, ask = self._query(request, _HistoryQuery)
@@ -198,7 +200,7 @@ class PageRequests:
                     ask.topic, ask.payload, qos=ask.qos, retained=ask.retained, properties=named
                 )
             elif has_records(ask.topic):  # the node decides by the payload what a client may do
-                self._node.client_publish(
+                self._node.ingress.client_publish(
                     ask.topic, ask.payload.encode(), ask.qos, retained=ask.retained
                 )
                 await self._node.committed()

@@ -98,8 +98,8 @@ class LivePage:
         self._records = recorder is not None
         recorded = tuple if recorder is None else recorder.paths
         topics = TopicTree(node)
-        node.add_subscriber(topics.topic_filters)
-        answers = SiteQueries(world.snapshot, topics, recorded, node.writers_of)
+        node.demand.add_subscriber(topics.topic_filters)
+        answers = SiteQueries(world.snapshot, topics, recorded, node.clients.writers_of)
         self._other_site = partial(selected_site, world.site, sites)
         self._requests = PageRequests(
             node, answers, self._other_site, self.journal, drills or {}, self._rollbacks, recorder

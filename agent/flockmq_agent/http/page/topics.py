@@ -57,6 +57,13 @@ class _Value(NamedTuple):
     retained: bool
 
 
+class InitialValues(Protocol):
+    """The retained values of a node, or of another site."""
+
+    def retained_matching(self, topic_filter: str, /) -> Iterable[tuple[str, bytes, int]]:
+        """Return topic, payload and QoS of the retained values that match a filter."""
+
+
 class MessageSource(Protocol):
     """The device's node, or another site."""
 
@@ -73,8 +80,9 @@ class MessageSource(Protocol):
     def unsubscribe(self, deliver: Callable[[list[Delivered]], None], /) -> None:
         """Remove a callback, if it is registered."""
 
-    def retained_matching(self, topic_filter: str, /) -> Iterable[tuple[str, bytes, int]]:
-        """Return topic, payload and QoS of the retained values that match a filter."""
+    @property
+    def ingress(self) -> InitialValues:
+        """What a new subscription gets."""
 
     def newest_event(self, origin: str, topic: str, /) -> tuple[bytes, int] | None:
         """Return payload and time of an obstacle's newest event, if it is known."""
@@ -104,7 +112,7 @@ class TopicTree:
         self._clear()
 
     def topic_filters(self) -> list[str]:
-        """Return the filters of the device's own topics that a page is looking at, for `BrokerNode.add_subscriber`."""
+        """Return the filters of the device's own topics that a page is looking at, for `Demand.add_subscriber`."""
         now_ns = self._clock() if self._looked_at else 0
         return [each for each, until_ns in self._looked_at.items() if now_ns < until_ns]
 
@@ -153,7 +161,7 @@ class TopicTree:
         value = self._transient.get(topic)
         if value is None:
             value = self._retained.get(topic)
-            if value is not None and not any(self._node.retained_matching(topic)):
+            if value is not None and not any(self._node.ingress.retained_matching(topic)):
                 self._forget_retained(topic)  # the retained value has expired
                 return None
         if value is None:
@@ -195,7 +203,7 @@ class TopicTree:
         self._looked_at = {each: self._looked_at[each] for each in current[-LOOKED_AT_MAX:]}
         self._looked_at[topic_filter] = now_ns + LOOKING_NS
         if topic_filter not in current:
-            for topic, payload, _ in self._node.retained_matching(topic_filter):
+            for topic, payload, _ in self._node.ingress.retained_matching(topic_filter):
                 if self._is_dropped(topic):
                     self._put_transient(topic, _Value(payload, "", now_ns, retained=False))
 
@@ -203,7 +211,7 @@ class TopicTree:
         """Load the values that were retained before the page was opened, at a microsecond each."""
         self._is_loaded = True
         now_ns = self._clock()
-        for topic, payload, _ in self._node.retained_matching("#"):
+        for topic, payload, _ in self._node.ingress.retained_matching("#"):
             if topic in self._retained or topic in self._transient:
                 continue
             self._add(topic)
@@ -251,7 +259,9 @@ class TopicTree:
 
     def _is_dropped(self, topic: str) -> bool:
         """Return whether a value does not stay retained, like an empty set. A remote site has no local topics."""
-        return topic.startswith(_OWN) and not cast("BrokerNode", self._node).retained_entry(topic)
+        return topic.startswith(_OWN) and not cast("BrokerNode", self._node).ingress.retained_entry(
+            topic
+        )
 
     def _forget_retained(self, topic: str) -> None:
         if self._retained.pop(topic, None) is not None and topic not in self._transient:

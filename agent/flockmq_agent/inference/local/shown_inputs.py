@@ -37,7 +37,7 @@ class ShownInputs:
     @property
     def is_wanted(self) -> bool:
         """Whether anything on the device subscribes to the topic."""
-        return self._node.has_subscribers(INPUTS_TOPIC)
+        return self._node.demand.has_subscribers(INPUTS_TOPIC)
 
     def publish(
         self,

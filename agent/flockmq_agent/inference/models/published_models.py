@@ -34,7 +34,7 @@ class PublishedModels:
 
     def __iter__(self) -> Iterator[str]:
         """Yield the names of all models."""
-        for topic, _, _ in self._node.retained_matching(f"flock/v1/{self._site}/model/+"):
+        for topic, _, _ in self._node.ingress.retained_matching(f"flock/v1/{self._site}/model/+"):
             yield parse(topic)["name"]
 
     @property

@@ -65,7 +65,7 @@ class ProgramAccess(GrpcAccess):
     async def check(self, context: Any, *, infers: bool) -> None:
         """See `GrpcAccess.check`."""
         metadata = dict(context.invocation_metadata() or ())
-        admission = self._node.admission
+        admission = self._node.clients.admission
         name, password = name_and_password(metadata.get("authorization"), admission.users)
         sender = asyncio.Transport({"peername": ("127.0.0.1", 0)})
         try:

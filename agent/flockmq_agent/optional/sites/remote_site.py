@@ -109,6 +109,11 @@ class RemoteSiteView:
         """Return None, since no event of a remote site arrives ahead of the others."""
         return None
 
+    @property
+    def ingress(self) -> RemoteSiteView:
+        """This view, which has the initial values of a subscription itself."""
+        return self
+
     def retained_matching(self, topic_filter: str) -> Iterator[tuple[str, bytes, int]]:
         """Yield topic, payload and QoS of retained values and obstacles; `#` means the whole site."""
         whole = f"{PREFIX}{self.name}/#"

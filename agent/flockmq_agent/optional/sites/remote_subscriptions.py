@@ -166,7 +166,7 @@ class RemoteSites:
             and remote_site_of(topic_filter, self._site) is not None
         ]
         filters = tuple(remote_filters[:FILTERS_MAX])
-        published_clock = self._node.retained_clock(self._topic)
+        published_clock = self._node.retained.clock(self._topic)
         repeats = self._is_gateway and is_announcement_due(published_clock, self._node.clock())
         if filters == self._filters and not repeats:
             return

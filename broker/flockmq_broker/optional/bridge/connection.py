@@ -79,6 +79,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import Event
     from flockmq_broker.optional.bridge.client.mqtt_client import BrokerAddress, Client
     from flockmq_broker.optional.bridge.election.announcements import GatewayAnnouncement
+    from flockmq_broker.optional.bridge.node_interface import Demand
     from flockmq_broker.server.clients.broker import EmbeddedBroker
     from flockmq_broker.storage.delivery_log.cursor import LogCursor
     from flockmq_broker.topics.delivered import Delivered
@@ -141,8 +142,9 @@ class BridgeOwner(InwardOwner, OutwardOwner, Protocol):
     ) -> None:
         """See `BrokerNode.subscribe`."""
 
-    def add_reader(self, reads: Callable[[str], bool]) -> None:
-        """See `BrokerNode.add_reader`."""
+    @property
+    def demand(self) -> Demand:
+        """See `BrokerNode.demand`."""
 
     def watch_events(self, callback: Callable[[Event], None]) -> None:
         """Call back with each event of the mesh before it is routed."""
@@ -241,7 +243,7 @@ class Bridge(Extension):
         self._last_failure = "not tried yet"
         owner.subscribe(self._on_announcements, prefixes=(self._announcement_topics.prefix,))
         owner.subscribe(self._on_delivered, takes_samples=True)
-        owner.add_reader(lambda topic: self._filters.outward_qos(topic) is not None)
+        owner.demand.add_reader(lambda topic: self._filters.outward_qos(topic) is not None)
 
     async def run(self) -> None:
         """Stay attached until cancelled."""

@@ -33,7 +33,12 @@ from flockmq_broker.security.users.users_file import Anonymous, UsersAt
 from flockmq_broker.server.admission.authentication import ClientAuthenticator
 from flockmq_broker.server.admission.external_servers import Admission
 from flockmq_broker.server.admission.password_logins import PasswordLogins
-from flockmq_broker.server.clients.client_list import count_connected
+from flockmq_broker.server.clients.client_list import (
+    ClientRow,
+    count_connected,
+    list_clients,
+    writers_of,
+)
 from flockmq_broker.server.clients.connection import Connection
 from flockmq_broker.server.clients.listeners import ServerListeners
 from flockmq_broker.server.clients.routing import persistence, subscriptions
@@ -370,6 +375,14 @@ class EmbeddedBroker:
     def sessions(self) -> Mapping[str, Session]:
         """The sessions of all clients, by name."""
         return self._router.sessions
+
+    def list_clients(self) -> list[ClientRow]:
+        """Return this device's MQTT clients."""
+        return list_clients(self.sessions.values())
+
+    def writers_of(self, topic: str) -> list[str]:
+        """Return this device's clients that have recently published on a topic."""
+        return writers_of(self.sessions.values(), topic)
 
     def keep_membership(self, name: str, topic_filter: str) -> Callable[[], None]:
         """Let a shared subscription collect messages for a program, even while that program is not running.

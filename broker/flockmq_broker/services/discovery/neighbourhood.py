@@ -265,13 +265,13 @@ class Neighbourhood:
             self._look_at_interfaces()
         if self._mdns is not None:
             self._mdns.set_medium(self._medium)
-        is_large = FleetSize.will_be_large(max(self._node.fleet_size, len(self._book) + 1))
+        is_large = FleetSize.will_be_large(max(self._node.settings.fleet_size, len(self._book) + 1))
         self._topology.medium = self._medium if is_large or stated else NEUTRAL
         # A wired device also serves the leaves of a small fleet, whose files have asked for it.
         medium = WIRED if self._medium == WIRED else self._topology.medium
         if medium != self._mesh_medium:
             self._mesh_medium = medium
-            self._node.set_medium(medium)
+            self._node.settings.set_medium(medium)
 
     def _look_at_interfaces(self) -> None:
         """Find this device's medium, and whether it looks for others in vain on an IPv6 network."""

@@ -44,7 +44,9 @@ class Operator:
         return " ".join(done.out.split())
 
     def current(self, model="detect"):
-        ((_, payload, _),) = self._device.node.retained_matching(f"flock/v1/+/model/{model}")
+        ((_, payload, _),) = self._device.node.ingress.retained_matching(
+            f"flock/v1/+/model/{model}"
+        )
         return read_manifest(manifest_in(read_envelope(payload)))
 
 

@@ -32,7 +32,7 @@ def folder(tmp_path):
 
 
 def reasons_of(device):
-    return json.loads(device.node.retained_entry(STOP_TOPIC).payload)
+    return json.loads(device.node.ingress.retained_entry(STOP_TOPIC).payload)
 
 
 async def operate(device, verb, within_s=60):

@@ -85,7 +85,9 @@ async def test_setting_before_returns_also_for_devices_that_never_had_it(fleet):
             await b.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
             await until(lambda: (a.setting("speed"), b.setting("speed")) == (10, 10), "anna's")
             assert (a.setting("door"), b.setting("door")) == (None, None)
-            shown = [each for _, each, _ in b.node.retained_matching("local/flockmq/setting/+")]
+            shown = [
+                each for _, each, _ in b.node.ingress.retained_matching("local/flockmq/setting/+")
+            ]
             assert shown == [b"10"]
             said = [each["what"] for each in a.report()["problems"] if each["kind"] == "signed"]
             assert "door is no longer 1, since bert is revoked" in said
@@ -214,7 +216,9 @@ async def test_new_and_returning_boards_treat_a_revoked_operators_hall_as_the_ol
         running(fleet, "last", a) as last,
     ):
         await until(
-            lambda: len({each.node.progress().retained for each in (a, away, last)}) == 1,
+            lambda: (
+                len({each.node.replication.progress().retained for each in (a, away, last)}) == 1
+            ),
             "equal maps",
         )
         await shows(5, a, away, last, is_confirmed=True)

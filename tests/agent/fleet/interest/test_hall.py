@@ -45,7 +45,7 @@ class Hall:
             lambda batch: self.heard.update(each.topic for each in batch if each.origin != "robot"),
             takes_samples=True,
         )
-        far.node.sample(SPEED, 2_000)
+        far.node.demand.sample(SPEED, 2_000)
         await self.scan(50)
 
     async def scan(self, times=10):

@@ -26,7 +26,7 @@ async def test_model_reads_a_sampled_observer_once_it_has_the_nearest_person(tmp
             def after(*sightings):
                 robot.node.publish_nowait("local/flockmq/scan/door", b"[]")
                 gate.node.publish_nowait("local/flockmq/scan/door", json.dumps(sightings).encode())
-                return motor.last, robot.node.muted_topics
+                return motor.last, robot.node.demand.muted_topics
 
             await until(lambda: after() == (10, 1), "samples of the empty yard")
             person = {"kind": "person", "x": 36, "y": 0}

@@ -46,7 +46,7 @@ async def test_python_program_gets_every_change(topic, topic_filter, config):
             listener = asyncio.create_task(listen(stream))
             await expect_each_change(device, lambda: newest.get(topic))
         await listener
-        assert not device.node.has_subscribers(topic)
+        assert not device.node.demand.has_subscribers(topic)
 
 
 @pytest.mark.parametrize("topic", [OBSTACLES, OBJECTS])
@@ -54,19 +54,19 @@ async def test_dashboard_gets_every_change_and_costs_nothing_once_it_looks_away(
     async with LocalFleet() as fleet:
         device = await fleet.add_device(ROBOT)
         tree = TopicTree(device.node)
-        device.node.add_subscriber(tree.topic_filters)
+        device.node.demand.add_subscriber(tree.topic_filters)
         tree.watch(True)
 
         def shown():
             return (tree.value(topic, whole=True) or {}).get("text")
 
-        assert not device.node.has_subscribers(topic)
+        assert not device.node.demand.has_subscribers(topic)
         await expect_each_change(device, shown)
         await asyncio.sleep(LOOKING_NS / 1e9 + 1)
-        assert not device.node.has_subscribers(topic)
+        assert not device.node.demand.has_subscribers(topic)
 
         await device.report_obstacle("late", "target", 5, 5, ttl_s=60)
         await asyncio.sleep(2)
         assert (await tree.find(topic, 1))["rows"][0]["text"] != "[]"
-        assert device.node.has_subscribers(topic)
+        assert device.node.demand.has_subscribers(topic)
         assert 5 in [each["x_m"] for each in json.loads(shown())]

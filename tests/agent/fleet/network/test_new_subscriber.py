@@ -35,13 +35,15 @@ async def test_first_value_is_the_newest(tmp_path, way, has_paused):
             await asyncio.sleep(0.1)
 
     def known():
-        return json.loads(desk.node.retained_matching(TOPIC)[0][1])["m"]
+        return json.loads(desk.node.ingress.retained_matching(TOPIC)[0][1])["m"]
 
     async with device_with(tmp_path, "desk") as desk, Node("robot", port=0) as robot:
         robot.dial(Neighbour("desk", "127.0.0.1", desk.node.port))
-        robot.sample(TOPIC, 2_000)
+        robot.demand.sample(TOPIC, 2_000)
         driving = asyncio.create_task(drive())
-        await until(lambda: desk.node.muted_topics and sent[-1] - known() > 5, "an old sample")
+        await until(
+            lambda: desk.node.demand.muted_topics and sent[-1] - known() > 5, "an old sample"
+        )
         if has_paused:
             driving.cancel()
             await until(lambda: known() == sent[-1], "the last sample")

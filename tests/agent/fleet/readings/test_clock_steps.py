@@ -44,7 +44,9 @@ class Cellar:
         await asyncio.sleep(2)
 
     def problems(self):
-        ((_, report, _),) = self._fleet.device("cellar").node.retained_matching(STATUS_TOPIC)
+        ((_, report, _),) = self._fleet.device("cellar").node.ingress.retained_matching(
+            STATUS_TOPIC
+        )
         return [each["what"] for each in json.loads(report)["problems"]]
 
     def stored_file(self):

@@ -207,7 +207,7 @@ async def test_devices_agree_on_what_a_full_origin_has_evicted(fleet):
 
 @pytest.mark.interpreted
 async def test_stored_reading_waits_while_its_age_is_unknown(fleet, monkeypatch):
-    monkeypatch.setattr(type(fleet.device("cellar").node), "clock_may_lag", True)
+    monkeypatch.setattr(type(fleet.device("cellar").node.clock_state), "may_lag", True)
     fleet.cut("cellar")
     await sense(fleet, {"open": True})
     for number in range(2):
@@ -220,7 +220,7 @@ async def test_stored_reading_waits_while_its_age_is_unknown(fleet, monkeypatch)
 
 @pytest.mark.interpreted
 async def test_stored_reading_is_never_recent_if_no_neighbour_has_the_time(fleet, monkeypatch):
-    monkeypatch.setattr(type(fleet.device("cellar").node), "clock_may_lag", True)
+    monkeypatch.setattr(type(fleet.device("cellar").node.clock_state), "may_lag", True)
     fleet.cut("cellar")
     await sense(fleet, {"open": True})
     await fleet.restart("cellar")  # the clocks show no more of a power cut, however long it was

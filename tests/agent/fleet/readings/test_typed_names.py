@@ -23,12 +23,12 @@ async def test_new_subscriber_gets_the_newest_reading_once(payload, retain):
     async with swarm("a", "b") as fleet:
         await fleet.device("a").publish(TOPIC, payload, retain=retain)
         await asyncio.sleep(1)
-        assert [each[:2] for each in fleet.device("b").node.retained_matching(TOPIC)] == [
+        assert [each[:2] for each in fleet.device("b").node.ingress.retained_matching(TOPIC)] == [
             (TOPIC, payload)
         ]
         await fleet.device("a").publish(TOPIC, b"", retain=retain)
         await asyncio.sleep(1)
-        assert not list(fleet.device("b").node.retained_matching(TOPIC))
+        assert not list(fleet.device("b").node.ingress.retained_matching(TOPIC))
 
 
 @pytest.mark.slow

@@ -52,7 +52,9 @@ async def test_setting_reaches_all_devices_and_outlives_a_restart(tmp_path):
         assert (await change(a, "speed", "5")).counter == 1
         await until(lambda: b.setting("speed") == 5, "the setting")
         assert b.node.retained_value("local/flockmq/setting/speed") is None  # it is local
-        shown = [payload for _, payload, _ in b.node.retained_matching("local/flockmq/setting/+")]
+        shown = [
+            payload for _, payload, _ in b.node.ingress.retained_matching("local/flockmq/setting/+")
+        ]
         assert shown == [b"5"]
         with pytest.raises(SettingError, match="not the current counter of speed"):
             await change(b, "speed", "6", after=0)
@@ -87,7 +89,7 @@ async def test_setting_of_one_device_counts_there_until_it_is_taken_back(tmp_pat
         await until(lambda: both() == (6, 7), "the next value for all")
     async with running(tmp_path, "b") as b:
         assert b.setting("speed") == 7
-        shown = [each for _, each, _ in b.node.retained_matching("local/flockmq/setting/+")]
+        shown = [each for _, each, _ in b.node.ingress.retained_matching("local/flockmq/setting/+")]
         assert shown == [b"7"]
         await change(b, "speed", "null", after=1, only="b")
         await until(lambda: b.setting("speed") == 6, "the value for all")

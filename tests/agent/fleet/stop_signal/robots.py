@@ -21,4 +21,4 @@ async def order(at, value, identity=None, device=""):
 
 
 def causes(device):
-    return set(json.loads(device.node.retained_entry("local/flockmq/stop").payload))
+    return set(json.loads(device.node.ingress.retained_entry("local/flockmq/stop").payload))

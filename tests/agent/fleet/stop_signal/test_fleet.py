@@ -57,7 +57,7 @@ async def test_lifted_stops_leave_one_order_and_bad_ones_change_nothing():
         for value in STOP, GO, STOP:
             await order(r1, value)
         await asyncio.sleep(2)
-        ((topic, stop, _),) = (each for each in r2.node.retained_entries(ORDERS) if each[1])
+        ((topic, stop, _),) = (each for each in r2.node.retained.entries(ORDERS) if each[1])
         for payload in b"", b"[]", b'{"manifest": {"counter": 1, "made_ms": 1}}':
             await r1.node.publish(topic, payload, qos=1, retained=True)
             await asyncio.sleep(1)
@@ -152,7 +152,7 @@ async def test_go_lifts_the_stops_that_its_own_identity_has_sent_elsewhere(tmp_p
 async def test_unsigned_go_lifts_nothing(tmp_path):
     async with member(tmp_path, "r1") as r1:
         await order(r1, STOP, tmp_path / "ann")
-        ((topic, _, _),) = r1.node.retained_entries("flock/v1/town/unconfirmed-setting/#")
+        ((topic, _, _),) = r1.node.retained.entries("flock/v1/town/unconfirmed-setting/#")
         go = {"site": "town", "name": "flockmq-stop", "counter": 1, "made_ms": 1, "value": None}
         payload = json.dumps({"manifest": go | {"seen": [topic.split("/")[4]]}}).encode()
         await r1.node.publish(topic, payload, qos=1, retained=True)

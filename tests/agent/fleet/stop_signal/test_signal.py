@@ -22,7 +22,7 @@ async def test_robot_may_drive_only_when_each_cause_has_ended(tmp_path):
             for stop in stops:
                 device._parts.emit(StopEvent(*stop))
             await device.node.publish("local/turn", b"")
-            return json.loads(device.node.retained_entry(STOP_TOPIC).payload)
+            return json.loads(device.node.ingress.retained_entry(STOP_TOPIC).payload)
 
         assert await signal_after() == {}
         assert await signal_after(("model", "it is dark")) == {"model": "it is dark"}

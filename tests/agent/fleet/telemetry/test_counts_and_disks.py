@@ -30,7 +30,8 @@ async def count(fleet, number):
 def totals(fleet, *names):
     """Return what the clients of these devices read."""
     entries = (
-        fleet.device(each).node.retained_entry("local/flockmq/count/visitors") for each in names
+        fleet.device(each).node.ingress.retained_entry("local/flockmq/count/visitors")
+        for each in names
     )
     return {int(each.payload) for each in entries}
 
@@ -66,7 +67,7 @@ async def test_other_disk_that_restarts_before_its_first_link_loses_nothing(
     await quiet()
     assert totals(fleet, "door", "office") == {502}
     assert published(office.node) == 502
-    assert not office.node.retained_matching("flock/v1/home/outdone-count/#")
+    assert not office.node.ingress.retained_matching("flock/v1/home/outdone-count/#")
 
 
 async def test_first_neighbour_need_not_know_the_contribution_nor_the_device_return(fleet):

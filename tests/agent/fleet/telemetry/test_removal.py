@@ -13,7 +13,7 @@ from tests.agent.operations.swarm import swarm
 
 
 def test_device_that_is_asked_to_remove_itself_is_still_running():
-    node = SimpleNamespace(retained_value={}.get, retained_entries=lambda _: ())
+    node = SimpleNamespace(retained_value={}.get, retained=SimpleNamespace(entries=lambda _: ()))
     publisher = SimpleNamespace(device="a", site="s", node=node, delete=lambda _: True)
     world = World("s", "a").snapshot()
     for name, alive in (("a", True), ("b", False)):
@@ -25,7 +25,9 @@ def test_device_that_is_asked_to_remove_itself_is_still_running():
 
 
 def test_name_that_no_device_can_have_removes_nothing():
-    node = SimpleNamespace(retained_entries=lambda _: (), retained_value=lambda _: b"{}")
+    node = SimpleNamespace(
+        retained=SimpleNamespace(entries=lambda _: ()), retained_value=lambda _: b"{}"
+    )
     publisher, world = SimpleNamespace(device="a", site="s", node=node), World("s", "a").snapshot()
     for name in (b"", b"Pump 1", b"+", b"a/b", b"\xff"):
         assert remove_device(publisher, world, name, secured=False)["topics"] == 0
@@ -37,7 +39,7 @@ def test_only_the_links_of_a_running_device_are_deleted(alive):
     description = ("homeassistant/device/flockmq_s_b/config", b"{}", "b")
     wanted = b'{"filters":[],"joins":true}'
     node = SimpleNamespace(
-        retained_entries=lambda _: (description,),
+        retained=SimpleNamespace(entries=lambda _: (description,)),
         retained_value={"flock/v1/s/wanted/b": wanted}.get,
     )
     publisher = SimpleNamespace(

@@ -27,10 +27,10 @@ def test_inputs_are_asked_for_only_in_view_and_shown_by_column(run, tmp_path):
         await page.goto("/")
         panel = page.locator("#inputs")
         await panel.wait_for()
-        assert not here.node.has_subscribers(INPUTS_TOPIC)
+        assert not here.node.demand.has_subscribers(INPUTS_TOPIC)
 
         await panel.evaluate("panel => panel.scrollIntoView()")
-        await until(lambda: here.node.has_subscribers(INPUTS_TOPIC), "the panel's request")
+        await until(lambda: here.node.demand.has_subscribers(INPUTS_TOPIC), "the panel's request")
         show(inputs={"rocks": ROCKS, "image": {"shape": [1, 8, 8, 3]}})
         await panel.get_by_text("image").wait_for()
         cells = await panel.locator("th, td").all_text_contents()

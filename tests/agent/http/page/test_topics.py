@@ -12,7 +12,7 @@ class Node:
     """A node whose messages come from the test."""
 
     def __init__(self, retained=()):
-        self.retained = dict(retained)
+        self.retained, self.ingress = dict(retained), self
         self.callback = lambda _: None
 
     def subscribe(self, callback, **_):

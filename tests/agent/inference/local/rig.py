@@ -141,7 +141,7 @@ class Rig:
         self.consumers = Consumers(SimpleNamespace(rule=(), command=(), model=None), "m")
         self.node = node = SimpleNamespace(
             publish_nowait=lambda _, data: self.published.append(json.loads(data)),
-            has_subscribers=lambda _: False,
+            demand=SimpleNamespace(has_subscribers=lambda _: False),
         )
         local_device = SimpleNamespace(
             device="pi", site=SITE, node=node, now_ms=lambda: 5, blind_cameras={}

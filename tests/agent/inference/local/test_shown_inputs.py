@@ -53,7 +53,7 @@ async def test_each_run_is_shown_only_while_something_subscribes():
         await rig.send(1)
         assert ["inputs" in each for each in rig.published] == [False]
 
-        rig.node.has_subscribers = lambda topic: topic == "local/flockmq/inputs"
+        rig.node.demand.has_subscribers = lambda topic: topic == "local/flockmq/inputs"
         for value in (2, "wet"):
             rig.deliver(rig.reading(value))
             await settle()
@@ -67,7 +67,7 @@ async def test_each_run_is_shown_only_while_something_subscribes():
 @pytest.mark.virtual_time
 async def test_features_in_python_are_shown_without_columns():
     async with Rig(Features(), model((1, 2))) as rig:
-        rig.node.has_subscribers = lambda _: True
+        rig.node.demand.has_subscribers = lambda _: True
         rig.own.inputs.observe(Observation(time.monotonic_ns(), 7))
         await settle()
 

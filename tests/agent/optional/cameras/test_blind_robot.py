@@ -70,7 +70,7 @@ def rover(workbench, tables):
 
 
 def stop_reason(pi):
-    return json.loads(pi.device.node.retained_entry(STOP_TOPIC).payload).get("model", "")
+    return json.loads(pi.device.node.ingress.retained_entry(STOP_TOPIC).payload).get("model", "")
 
 
 def findings(pi):

@@ -192,7 +192,7 @@ async def test_value_of_a_silent_board_or_sensor_is_unavailable(tmp_path, monkey
         async def states(after_s, *powered):
             boards.powered = set(powered)
             await asyncio.sleep(after_s)
-            shown.topics = {topic: value for topic, value, _ in lot.node.retained_entries("#")}
+            shown.topics = {topic: value for topic, value, _ in lot.node.retained.entries("#")}
             entity = "flockmq_town_lot-1_reading_{}_celsius"
             found = (shown.state(entity.format(id_for(name))) for name in ("Tür_1", "hall"))
             return [state not in {None, "unavailable"} for state in found]
@@ -461,7 +461,8 @@ async def test_description_is_deleted_later_if_the_mesh_is_full(tmp_path):
         return accepted
 
     node = SimpleNamespace(
-        joining=False, retained_entries=lambda _: [(*each, 1) for each in retained.items()]
+        joining=False,
+        retained=SimpleNamespace(entries=lambda _: [(*each, 1) for each in retained.items()]),
     )
     local_device = SimpleNamespace(node=node, site="town", device="lot-1", delete=delete)
     made = StaleTopicCleaner(

@@ -175,7 +175,7 @@ async def test_label_that_is_not_shared_stays_on_its_device(tmp_path):
         await shake(a, "off")
         await teach_apart(a, "drill", by="Ann")
         assert await shake(a, "drill", 0.1) == "drill"
-        ((_, told, _),) = a.node.retained_matching("local/flockmq/label/motion")
+        ((_, told, _),) = a.node.ingress.retained_matching("local/flockmq/label/motion")
         assert json.loads(told) == {"label": "drill"}
         newest = fleets.result(a).at_ms
         topic = topic_names.inference_topic(site=SITE, device="a", name="motion")

@@ -124,7 +124,7 @@ async def test_broker_and_its_programs_hear_only_the_own_site(tmp_path, monkeypa
             while await next_one() != (own, b"4"):
                 pass
             assert false not in dict(got)
-            assert false not in {topic for topic, _, _ in node.retained_matching("#")}
+            assert false not in {topic for topic, _, _ in node.ingress.retained_matching("#")}
             monkeypatch.setattr(site_filter, "VALID_MS", 0)
             while await next_one() != (false, b"3"):
                 pass

@@ -116,7 +116,7 @@ async def test_only_the_device_of_the_client_gives_readings(tmp_path):
         Device(config(tmp_path, mapped, device="other", neighbours=[here])) as other,
         client(here) as board,
     ):
-        await until(here.node.has_neighbours, "a link")
+        await until(here.node.ingress.has_neighbours, "a link")
         await board.publish("esp/a", "1", qos=1)
         await board.publish("esp/b", "1", qos=1)
         await until(lambda: len(readings(other)) == 2, "the readings of the other")
@@ -127,7 +127,7 @@ async def test_reading_is_as_old_as_the_wait_of_its_message(tmp_path):
     async with Device(config(tmp_path, {"topic": "esp/+", "name": "{1}"})) as device:
         got, since_ns = [], time.monotonic_ns() - 2_000_000_000
         device.node.subscribe(got.extend, prefixes=("flock/v1/home/sensor/",))
-        device.node.client_publish("esp/a", b"1", 0, retained=False, since_ns=since_ns)
+        device.node.ingress.client_publish("esp/a", b"1", 0, retained=False, since_ns=since_ns)
         await until(lambda: got, "the reading")
     assert got[0].published_ns < since_ns + 1_000_000_000
 

@@ -58,8 +58,10 @@ class Device:
 
     def start(self):
         self.node = SimpleNamespace(
-            device=self.device, incarnation=next(self._history.times), read_back=ReadBack(), clock_may_lag=False,
-            clock=lambda: clock(next(self._history.times)), retained_value=self._retained, has_neighbours=lambda: False,
+            device=self.device, incarnation=next(self._history.times), read_back=ReadBack(),
+            clock_state=SimpleNamespace(may_lag=False),
+            clock=lambda: clock(next(self._history.times)), retained_value=self._retained,
+            ingress=SimpleNamespace(has_neighbours=lambda: False),
         )  # fmt: skip
         self.world = World(SITE, self.device)
         self.world.apply_batch(self._stored, 1)

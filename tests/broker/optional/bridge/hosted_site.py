@@ -84,7 +84,7 @@ def numbers(count):
 
 
 def values(node):
-    return {topic: payload for topic, payload, _ in node.retained_matching("#") if payload}
+    return {topic: payload for topic, payload, _ in node.ingress.retained_matching("#") if payload}
 
 
 async def publish(node, topic, payloads, **options):

@@ -361,7 +361,7 @@ async def test_bridge_gets_each_command_that_its_filters_name_and_then_the_fallb
         async with pair(tmp_path, bridges) as (gateway, robot):
             sent = await drive(robot, 50)
             await asyncio.sleep(0.6)
-            assert (motor.payloads("speed"), gateway.muted_topics) == ([*sent, b"stop"], 1)
+            assert (motor.payloads("speed"), gateway.demand.muted_topics) == ([*sent, b"stop"], 1)
     finally:
         await plant.stop()
 

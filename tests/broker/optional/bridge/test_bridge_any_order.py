@@ -28,7 +28,7 @@ def short_intervals(monkeypatch):
 
 
 def values(node):
-    return {topic: payload for topic, payload, _ in node.retained_matching("both/#")}
+    return {topic: payload for topic, payload, _ in node.ingress.retained_matching("both/#")}
 
 
 async def change(chance, nodes, numbers):

@@ -371,7 +371,10 @@ def test_hub_that_is_away_for_eight_days_gets_exactly_the_last_seven(tmp_path, m
             for _ in range(16):
                 await site.measure(1)
                 await until(
-                    lambda: site["a"].progress().positions == site["barn"].progress().positions
+                    lambda: (
+                        site["a"].replication.progress().positions
+                        == site["barn"].replication.progress().positions
+                    )
                 )
                 skip_time(12 * HOUR_S + more_s)
                 await asyncio.sleep(0.1)

@@ -26,7 +26,7 @@ class Mesh:
 
     def __init__(self):
         self.published = []
-        self.retained = {}
+        self.values = {}
         self.refuse = False
         self.disk = asyncio.Event()
         self.disk.set()
@@ -44,9 +44,13 @@ class Mesh:
             raise StoreFailed("the disk is full")
 
     def retained_value(self, topic):
-        return self.retained.get(topic)
+        return self.values.get(topic)
 
-    def retained_properties(self, topic):
+    @property
+    def retained(self):
+        return self
+
+    def properties(self, topic):
         return b""
 
 
@@ -221,7 +225,7 @@ async def test_message_that_the_mesh_cannot_carry_is_acknowledged_and_counted(to
 @pytest.mark.parametrize("omits_own", [False, True])
 async def test_value_that_one_too_long_replaces_at_the_broker_is_deleted(omits_own):
     mesh, _, connection, inward = open_inward(omits_own=omits_own)
-    mesh.retained["t"] = b"old"
+    mesh.values["t"] = b"old"
     for number, topic in enumerate("tu", 1):
         receive(inward, topic, bytes(MESSAGE_BYTES_MAX + 1), number, retained=omits_own)
     await until(lambda: connection.acknowledged == [1, 2], "the acknowledgements")
@@ -266,7 +270,7 @@ async def test_clients_of_a_bridge_cannot_publish_as_another_device_or_operator(
 
 async def test_retained_value_replaces_the_meshs_unless_the_broker_has_not_received_that():
     mesh, outward, _, inward = open_inward(is_subscribed=False)
-    mesh.retained = {
+    mesh.values = {
         "in/same": b"1",
         "in/x": b"1",
         "both/x": b"1",
@@ -287,7 +291,7 @@ async def test_retained_value_replaces_the_meshs_unless_the_broker_has_not_recei
 
 async def test_equal_retained_value_enters_unless_a_subscription_repeats_it():
     mesh, _, _, inward = open_inward(is_subscribed=False)
-    mesh.retained = {"both/x": b"1"}
+    mesh.values = {"both/x": b"1"}
     receive(inward, "both/x", b"1", 1, retained=True)
     assert mesh.published == []
     inward.may_repeat = False
@@ -297,7 +301,7 @@ async def test_equal_retained_value_enters_unless_a_subscription_repeats_it():
 
 async def test_queried_value_enters_if_it_is_newer():
     mesh, outward, connection, inward = open_inward()
-    mesh.retained = {"in/same": b"1", "both/x": b"1", "both/y": b"1"}
+    mesh.values = {"in/same": b"1", "both/x": b"1", "both/y": b"1"}
     outward.newer = {"both/y"}
     for topic in ("in/same", "both/x", "both/y"):
         inward.on_retained_value(topic, b"1" if topic == "in/same" else b"2")
@@ -309,7 +313,7 @@ async def test_queried_value_enters_if_it_is_newer():
 async def test_queried_value_does_not_undo_a_change_in_the_mesh_unless_it_is_new():
     mesh, _, _, inward = open_inward()
     receive(inward, "in/alarm", b"on", 1, retained=True)
-    mesh.retained["in/alarm"] = b""
+    mesh.values["in/alarm"] = b""
     inward.on_retained_value("in/alarm", b"on")
     assert len(mesh.published) == 1
     inward.on_retained_value("in/alarm", b"off")
@@ -325,7 +329,7 @@ async def test_queried_value_that_the_mesh_had_not_taken_before_a_disconnection_
     inward.open(connection, omits_own=True, is_subscribed=True)
     inward.on_retained_value("in/state", b"on")
     assert mesh.published == [("in/state", b"on", 1, True, 7)]
-    mesh.refuse, mesh.retained = True, {"in/state": b""}
+    mesh.refuse, mesh.values = True, {"in/state": b""}
     receive(inward, "in/state", b"event", 1)
     inward.close()
     mesh.refuse = False
@@ -341,7 +345,7 @@ async def test_values_of_other_topics_are_remembered_at_the_limit(monkeypatch):
     receive(inward, "in/alarm", b"on", 1, retained=True)
     for number in range(3):
         receive(inward, "in/state", b"%d" % number, 1, retained=True)
-    mesh.retained["in/alarm"] = b""
+    mesh.values["in/alarm"] = b""
     mesh.published.clear()
     inward.on_retained_value("in/alarm", b"on")
     assert mesh.published == []
@@ -349,7 +353,7 @@ async def test_values_of_other_topics_are_remembered_at_the_limit(monkeypatch):
 
 async def test_if_the_broker_returns_own_messages_others_on_a_retained_topic_count_as_retained():
     mesh, _, _, inward = open_inward(omits_own=False)
-    mesh.retained = {"in/state": b"1", "in/gone": b""}
+    mesh.values = {"in/state": b"1", "in/gone": b""}
     receive(inward, "in/state", b"2", 1)
     receive(inward, "in/state", b"", 2)
     receive(inward, "in/gone", b"event", 3)
@@ -361,7 +365,7 @@ async def test_repeated_message_does_not_replace_values_that_were_compared_since
     """A broker such as nats-server repeats it half a minute after the bridge has connected again."""
 
     mesh, _, connection, inward = open_inward(omits_own=False)
-    mesh.retained["both/lamp"] = b"mesh"
+    mesh.values["both/lamp"] = b"mesh"
 
     def repeat(topic, payload, number):
         body = packets.encode_publish(topic, payload, 1, packet_id=number)[2:]

@@ -55,20 +55,22 @@ class Gateway:
         self.outward = OutwardForwarder(
             filters, self, 7, lambda *_: None, self.counters, (), self.backlogs
         )
-        self.values, self.clock = {}, 0
+        self.values, self.last_clock = {}, 0
         self.sent, self.retained_there, self.unanswered = [], [], []
 
     def publish(self, topic, payload, *, qos=1, retained=False, to=None):
-        self.clock += 1
+        self.last_clock += 1
         if retained:
-            self.values[topic] = payload, self.clock
+            self.values[topic] = payload, self.last_clock
         if qos:
             cursor = (to or (self.kept if topic.startswith("kept") else self.plain)).cursor
-            entry = LogEntry(0, 0, b"", topic, payload, 1, "x", self.clock, retained, incarnation=1)
+            entry = LogEntry(
+                0, 0, b"", topic, payload, 1, "x", self.last_clock, retained, incarnation=1
+            )
             self.log.append([cursor], entry)
         flags = qos << QOS_SHIFT
         self.outward.on_delivered(
-            [Delivered("x", 1, self.clock, 0, topic, payload, retained, False, flags)]
+            [Delivered("x", 1, self.last_clock, 0, topic, payload, retained, False, flags)]
         )
 
     async def work(self, *, ignored=()):
@@ -90,13 +92,17 @@ class Gateway:
             self.retained_there += [payload] * (flags & 1)
             self.unanswered.append((packet_id, payload))
 
-    def retained_entries(self, topic):
+    @property
+    def retained(self):
+        return self
+
+    def entries(self, topic):
         return [(topic, self.values[topic][0], 1)]
 
-    def retained_clock(self, topic):
+    def clock(self, topic):
         return self.values[topic][1]
 
-    def retained_properties(self, topic):
+    def properties(self, topic):
         return b""
 
 

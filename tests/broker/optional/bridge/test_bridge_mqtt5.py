@@ -111,7 +111,7 @@ async def test_properties_cross_in_both_directions(tmp_path):
             node.publish_nowait("out/old", b"old", retained=True, properties=encoded())
             await until(lambda: status(node).state == "active", "the bridge")
             await until(lambda: node.retained_value("in/old") == b"old", "the retained value")
-            properties = node.retained_properties("in/old")
+            properties = node.retained.properties("in/old")
             assert 900 <= int.from_bytes(properties[1:5], "big") <= 1_000
             assert properties[5:] == encoded()
             await outside.subscribe("out/#", 1)
@@ -161,7 +161,7 @@ async def test_changes_of_properties_alone_reach_the_other_side(tmp_path, restar
         if restarts:
             node = await stack.enter_async_context(bridged(tmp_path, cable.port))
         for topic in ("in/x", "both/x"):
-            await until(lambda t=topic: node.retained_properties(t)[5:] == encoded(), topic)
+            await until(lambda t=topic: node.retained.properties(t)[5:] == encoded(), topic)
         await outside.subscribe("out/#")
         async with asyncio.timeout(DEADLINE_S):
             while "ContentType" not in (await anext(outside.messages)).properties.json():

@@ -53,11 +53,15 @@ class Retained:
     def __init__(self, values):
         self.values = values
 
-    def retained_entries(self, topic_filter):
+    @property
+    def retained(self):
+        return self
+
+    def entries(self, topic_filter):
         topics = self.values if topic_filter == "#" else {topic_filter} & self.values.keys()
         return [(topic, self.values[topic], 1) for topic in topics]
 
-    def retained_properties(self, topic):
+    def properties(self, topic):
         return b""
 
 

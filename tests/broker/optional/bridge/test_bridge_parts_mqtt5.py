@@ -122,10 +122,14 @@ def test_properties_are_compared_without_their_order_and_the_seconds_passed():
 class NothingRetained:
     """A node whose retained values have all expired."""
 
-    def retained_entries(self, topic_filter):
+    @property
+    def retained(self):
+        return self
+
+    def entries(self, topic_filter):
         return [(topic_filter, b"", 1)]
 
-    def retained_properties(self, topic):
+    def properties(self, topic):
         return b""
 
 

@@ -79,7 +79,9 @@ async def values_at_broker(broker):
 
 def values_in_mesh(node):
     return {
-        topic: value for f in ("both/#", "out/#") for topic, value, _ in node.retained_matching(f)
+        topic: value
+        for f in ("both/#", "out/#")
+        for topic, value, _ in node.ingress.retained_matching(f)
     }
 
 

@@ -59,7 +59,7 @@ def linked(one, other):
 
 
 def retained(node, topic):
-    return [payload for _, payload, _ in node.retained_matching(topic)]
+    return [payload for _, payload, _ in node.ingress.retained_matching(topic)]
 
 
 def counters(node):
@@ -341,7 +341,7 @@ async def test_large_messages_pass_a_hub_that_accepts_only_small_packets(tmp_pat
 async def test_mute_ends_although_a_hub_loses_the_first_word_of_it(tmp_path):
     async with faulty_hub() as hub, pair(tmp_path, hub) as (robot, remote):
         await drive(robot, 40)
-        assert remote.muted_topics == 2
+        assert remote.demand.muted_topics == 2
         faithful, hub.mangle = hub.mangle, lambda *_: []
         motor = Listener(remote)
         await drive(robot, 1)

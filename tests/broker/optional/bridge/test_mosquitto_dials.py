@@ -43,7 +43,7 @@ async def test_state_of_mosquittos_bridge_is_shown(tmp_path):
         assert [str(m.topic) for m in (up, down)] == [topic, topic]
         assert (up.payload, down.payload) == (b"1", b"0")
         assert a.statistics().broker.counters.ignored == 0
-        assert b.retained_count() == 0, "it stays on the device"
+        assert b.ingress.retained_count() == 0, "it stays on the device"
 
 
 @pytest.mark.slow

@@ -90,6 +90,7 @@ class _Node:
     def __init__(self, device: Device) -> None:
         self.device = device.name
         self._device = device
+        self.retained = self
         self.receivers: list[Callable[[list[Delivered]], None]] = []
         self.subscribe = lambda receiver, **_: self.receivers.append(receiver)
 
@@ -97,7 +98,7 @@ class _Node:
         """Return the hybrid time."""
         return self._device.time.now_ms << 16
 
-    def retained_entries(self, _topic_filter: str) -> list[tuple[str, bytes, int]]:
+    def entries(self, _topic_filter: str) -> list[tuple[str, bytes, int]]:
         """Return no models or settings, since these sites have none."""
         return []
 

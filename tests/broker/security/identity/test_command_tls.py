@@ -141,7 +141,7 @@ async def test_device_may_close_a_tls_connection_that_is_just_ending(fleet, tmp_
         target = Target("127.0.0.1", a.link_port, FleetTls(fleet.trust("desk"), "a"))
         with contextlib.suppress(NoDevice):
             async with listen(target):
-                (stream,) = streams = a._broker._connections.open
+                (stream,) = streams = a.clients._connections.open
                 stream._transport.abort()
                 stream.close("the device stops")
         await until(lambda: not streams, "the connection's end")

@@ -35,7 +35,7 @@ async def test_wills_of_a_revoked_client_and_of_a_revoked_neighbour_are_dropped(
     thief, honest = (client_context(fleet, name, Role.OPERATOR) for name in ("bert", "anna"))
 
     async with running(*members) as (a, b):
-        heard, copies = Listener(a), a._broker._will_replicator
+        heard, copies = Listener(a), a.clients._will_replicator
         a.dial(Neighbour("b", "127.0.0.1", b.link_port))
         sockets = [
             await with_will(b.port, "door/back"),
@@ -50,7 +50,7 @@ async def test_wills_of_a_revoked_client_and_of_a_revoked_neighbour_are_dropped(
         own.trust.adopt_revocations(fleet.revoke("bert"))
         a.recheck_certificates()
         assert not copies._neighbours
-        await until(lambda: not a._broker._router.is_connected("c@bert"), "the thief's end")
+        await until(lambda: not a.clients._router.is_connected("c@bert"), "the thief's end")
         for each in sockets:
             each.transport.abort()
         await until(lambda: heard.payloads("door/side"), "the will of the other one")

@@ -21,7 +21,7 @@ class Place:
 
     def __init__(self, node: BrokerNode, loop: asyncio.AbstractEventLoop) -> None:
         self.port = node.port
-        self.websocket_port = node.websocket_port
+        self.websocket_port = node.clients.websocket_port
         self._node = node
         self._loop = loop
 

@@ -22,7 +22,7 @@ DROP_ALL = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts lost packets")
 async def test_link_is_lossy_once_it_has_lost_a_packet(tmp_path):
     async with running(("a", tmp_path, None), ("b", tmp_path, None)) as (a, b):
-        a.set_fleet_size(FLOODED_DEVICES_MAX + 1)
+        a.settings.set_fleet_size(FLOODED_DEVICES_MAX + 1)
         a.dial(Neighbour("b", "127.0.0.1", b.link_port))
         await until(lambda: a.links.is_direct("b") and "a" in b.links, "the link")
         loss = a._mesh._state.peers["b"].loss

@@ -66,7 +66,9 @@ async def test_two_pairs_that_started_apart_share_an_obstacle_when_they_meet(tmp
             config = {"device": name, "site": "field", "state": str(tmp_path / name), **tables}
             devices.append(await stack.enter_async_context(Device(config)))
         hole = b'{"kind": "hole", "x_m": 3, "y_m": 1, "ttl_s": 600}'
-        devices[0].node.client_publish("local/flockmq/obstacle/h/report", hole, 1, retained=False)
+        devices[0].node.ingress.client_publish(
+            "local/flockmq/obstacle/h/report", hole, 1, retained=False
+        )
         await asyncio.sleep(25)
         assert [len(each.world.snapshot().obstacles) for each in devices] == [1, 1, 0, 0]
         air.places.clear()

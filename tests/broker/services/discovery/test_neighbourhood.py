@@ -137,7 +137,7 @@ async def test_devices_that_know_a_seed_only_are_one_graph(tmp_path):
             assert report["known"]["c"]["from"] == "seed"
             assert report["discovery"]["seeds"] == {address(seed): "c"}
             rest[0].node.publish_nowait("t", b"x", qos=1, retained=True)
-            await until(lambda: all(d.node.retained_matching("t") for d in devices), "news")
+            await until(lambda: all(d.node.ingress.retained_matching("t") for d in devices), "news")
 
 
 @pytest.mark.slow

@@ -101,7 +101,7 @@ class _NodeConnection:
         """Subscribe; retained values arrive first."""
         for topic_filter in topic_filters:
             self._matchers.append(topic_matcher(topic_filter))
-            retained = self._node.retained_matching(topic_filter)
+            retained = self._node.ingress.retained_matching(topic_filter)
             for topic, payload, _ in (*retained, *self._current(topic_filter)):
                 self._add(topic, payload)
 

@@ -50,8 +50,8 @@ class MeshView:
     def current(self, topic_filter: str) -> Iterator[SiteMessage]:
         """See `SiteView.current`."""
         node = self._local_device.node
-        for topic, payload, _ in node.retained_entries(topic_filter):
-            yield SiteMessage(topic, payload, node.retained_clock(topic))
+        for topic, payload, _ in node.retained.entries(topic_filter):
+            yield SiteMessage(topic, payload, node.retained.clock(topic))
         now_ns = time.monotonic_ns()
         matches = topic_matcher(topic_filter)
         for topic, payload in self._world.obstacle_events(now_ns):
@@ -62,7 +62,7 @@ class MeshView:
         """See `SiteView.wanted`."""
         interests = {}
         states: dict[str, str] | None = None
-        for topic, payload, _ in self._local_device.node.retained_entries(
+        for topic, payload, _ in self._local_device.node.retained.entries(
             f"{self._interest_prefix}+"
         ):
             interest = decode_interest(payload) if payload else None

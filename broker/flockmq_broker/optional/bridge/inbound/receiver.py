@@ -63,6 +63,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.optional.bridge.client.mqtt_client import Client
     from flockmq_broker.optional.bridge.filters import BridgeFilters, Filter
+    from flockmq_broker.optional.bridge.node_interface import Retained
     from flockmq_broker.optional.bridge.outbound.sender import OutwardForwarder
     from flockmq_broker.topics.delivered import Delivered
 
@@ -108,8 +109,9 @@ class InwardOwner(Protocol):
     def retained_value(self, topic: str) -> bytes | None:
         """Return the retained payload, empty if it was deleted, or None if there never was one."""
 
-    def retained_properties(self, topic: str) -> bytes:
-        """Return the MQTT 5 properties of a retained value; empty if there are none."""
+    @property
+    def retained(self) -> Retained:
+        """The retained values of the mesh."""
 
 
 class InwardRole(Enum):
@@ -589,7 +591,7 @@ class InwardForwarder:
             return False
         if self._client is None or not self._client.mqtt5:
             return True  # the broker has no properties
-        return are_equal(self._owner.retained_properties(topic), properties)
+        return are_equal(self._owner.retained.properties(topic), properties)
 
     def _is_outdated(self, topic: str, payload: bytes, properties: bytes) -> bool:
         """Return whether the mesh has the same retained value already, or a newer one."""

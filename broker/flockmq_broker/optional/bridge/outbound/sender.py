@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from flockmq_broker.optional.bridge.client.mqtt_client import Client
     from flockmq_broker.optional.bridge.election.announcements import GatewayAnnouncement
     from flockmq_broker.optional.bridge.filters import BridgeFilters
+    from flockmq_broker.optional.bridge.node_interface import Retained
     from flockmq_broker.optional.bridge.outbound.backlog import Backlog
     from flockmq_broker.optional.bridge.outbound.messages import SendTicket
     from flockmq_broker.optional.bridge.outbound.pace import RateLimits
@@ -116,17 +117,9 @@ INVALID: Final = frozenset({PACKET_TOO_LARGE, PAYLOAD_FORMAT_INVALID, TOPIC_NAME
 class OutwardOwner(Protocol):
     """The part of the node's interface that the outward half uses."""
 
-    def retained_entries(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
-        """Return topic, payload and QoS of retained values; the payload is empty if a value was deleted."""
-
-    def retained_properties(self, topic: str) -> bytes:
-        """Return the MQTT 5 properties of a retained value; empty if there are none."""
-
-    def retained_clock(self, topic: str) -> int:
-        """Return the hybrid clock of a retained value; 0 if there never was one."""
-
-    def awaits_value(self, topic: str) -> bool:
-        """Return whether the topic has a large retained value whose payload has not arrived here yet."""
+    @property
+    def retained(self) -> Retained:
+        """The retained values of the mesh."""
 
 
 class _Expiring(NamedTuple):
@@ -400,7 +393,7 @@ class OutwardForwarder:
         if len(topics) > PENDING_MAX:
             for oldest in list(islice(topics, 2)):
                 del topics[oldest]
-                if any(self._owner.retained_entries(oldest)):
+                if any(self._owner.retained.entries(oldest)):
                     topics[oldest] = topics[topic]
 
     def on_acknowledged(self, packet_id: int, code: int = SUCCESS) -> None:
@@ -485,8 +478,8 @@ class OutwardForwarder:
         while self._pending and self.queue.free_slots:
             topic = next(iter(self._pending))
             del self._pending[topic]
-            for _, payload, _ in self._owner.retained_entries(topic):
-                properties = self._owner.retained_properties(topic)
+            for _, payload, _ in self._owner.retained.entries(topic):
+                properties = self._owner.retained.properties(topic)
                 self.queue.add(self._outgoing(topic, payload, properties, retained=True))
 
     def _add_logged(self, *, may_send: bool) -> None:
@@ -539,7 +532,7 @@ class OutwardForwarder:
         entry = ticket.entry
         topic, properties, is_current = entry.topic, entry.properties, False
         if entry.retained and not self._other_active:
-            is_current = self._owner.retained_clock(topic) == entry.clock
+            is_current = self._owner.retained.clock(topic) == entry.clock
             if is_current:
                 backlog.retained.pop(topic, None)
             elif topic not in backlog.retained:
@@ -583,7 +576,7 @@ class OutwardForwarder:
         # A superseded value must not arrive last. Values from anti-entropy reach the active gateway in the same way.
         is_compared = not entry.incarnation
         return entry.retained and (
-            is_compared or self._owner.retained_clock(entry.topic) != entry.clock
+            is_compared or self._owner.retained.clock(entry.topic) != entry.clock
         )
 
     async def _acknowledge_by_pings(self, client: Client) -> None:
@@ -610,7 +603,7 @@ class OutwardForwarder:
         If so, the topic is added to `conflicts`, unless the mesh's value is large and still incomplete. Such a value is
         sent once it has arrived.
         """
-        if self._owner.awaits_value(topic):
+        if self._owner.retained.is_awaited(topic):
             return True
         if not self.has_newer(topic):
             return False

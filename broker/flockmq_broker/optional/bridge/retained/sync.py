@@ -31,11 +31,12 @@ from flockmq_broker.server.clients.shared_subscriptions.filters import matched_f
 from flockmq_broker.topics.topic_names import topic_matcher
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Sequence
+    from collections.abc import AsyncIterator, Sequence
 
     from flockmq_broker.optional.bridge.client.mqtt_client import Client
     from flockmq_broker.optional.bridge.filters import BridgeFilters
     from flockmq_broker.optional.bridge.inbound.receiver import InwardForwarder
+    from flockmq_broker.optional.bridge.node_interface import Retained
     from flockmq_broker.optional.bridge.outbound.sender import OutwardForwarder
     from flockmq_broker.optional.bridge.retained.query import RetainedQuery
 
@@ -73,11 +74,9 @@ class SyncOwner(Protocol):
     def retained_value(self, topic: str) -> bytes | None:
         """Return the retained payload, empty if it was deleted, or None if there never was one."""
 
-    def retained_properties(self, topic: str) -> bytes:
-        """Return the MQTT 5 properties of a retained value; empty if there are none."""
-
-    def retained_entries(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
-        """Return topic, payload and QoS of retained values; the payload is empty if a value was deleted."""
+    @property
+    def retained(self) -> Retained:
+        """The retained values of the mesh."""
 
 
 class RetainedSync:
@@ -221,7 +220,7 @@ class RetainedSync:
         entries = (
             entry
             for topic_filter in filters
-            for entry in self._owner.retained_entries(topic_filter)
+            for entry in self._owner.retained.entries(topic_filter)
         )
         return _in_slices(list(dict.fromkeys(topic for topic, _, _ in entries)))
 
@@ -244,7 +243,7 @@ class RetainedSync:
         if not payload or not client.mqtt5:
             return False
         theirs = self._query.properties.get(topic, b"")
-        return not are_equal(self._owner.retained_properties(topic), theirs)
+        return not are_equal(self._owner.retained.properties(topic), theirs)
 
     async def _compare_topics(self) -> None:
         """Adopt the broker's values of topics on which it has just sent a message; no value means a deletion."""

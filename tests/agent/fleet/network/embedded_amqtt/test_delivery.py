@@ -196,7 +196,7 @@ async def test_clients_are_counted_listed_and_traced(tmp_path):
             pump.send(publish("home/lamp", b"on", 1))
             await asyncio.sleep(2)
             assert device.report()["clients"] == 2
-            first, _, last = device.node.list_clients()
+            first, _, last = device.node.clients.list_clients()
             assert first == (
                 "pump",
                 "anna at amqtt's port",
@@ -206,7 +206,7 @@ async def test_clients_are_counted_listed_and_traced(tmp_path):
                 0,
             )
             assert (last.name, last.is_connected, last.waiting) == ("worker", False, 1)
-            assert device.node.writers_of("home/lamp") == ["pump"]
+            assert device.node.clients.writers_of("home/lamp") == ["pump"]
             gets, (away, near) = await trace_clients(device.node.clients, "home/lamp", b"")
             assert gets == ["pump"]
             assert "is away" in away.text

@@ -67,11 +67,11 @@ async def test_certificate_keeps_its_role_and_a_revoked_one_is_refused(tmp_path,
             await until(lambda: watcher.got, "the operator's message")
             assert watcher.payloads("t") == [b"operator"]
             assert device.node.clients.counters.forbidden == 2
-            device.node.admission.trust.adopt_revocations(fleet.revoke("viewer"))
+            device.node.clients.admission.trust.adopt_revocations(fleet.revoke("viewer"))
             device.node.clients.recheck_certificates()
             await until(viewer.reader.at_eof, "the end of the viewer's connection")
         assert await is_refused(as_member(device, fleet, "viewer"))
-        assert device.node.admission.trust.statistics().refused == {"revoked": 1}
+        assert device.node.clients.admission.trust.statistics().refused == {"revoked": 1}
 
 
 @pytest.mark.slow
@@ -85,7 +85,9 @@ async def test_other_authority_of_a_listener_cannot_issue_a_role(tmp_path, fleet
         member_device(tmp_path, fleet, both) as device,
         as_member(device, other, "olga", Role.OPERATOR),
     ):
-        assert [each.who for each in device.node.list_clients()] == ["a client at amqtt's port"]
+        assert [each.who for each in device.node.clients.list_clients()] == [
+            "a client at amqtt's port"
+        ]
 
 
 @pytest.mark.slow

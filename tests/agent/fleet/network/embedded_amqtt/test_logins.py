@@ -178,7 +178,7 @@ async def test_clean_login_drops_the_old_session(tmp_path, table):
                 await device.node.publish("t", b"2", qos=1)
                 await asyncio.sleep(0.1)
             assert (client.is_resumed, client.got) == (0, [])
-            assert not device.node.has_subscribers("t")
+            assert not device.node.demand.has_subscribers("t")
 
 
 @pytest.mark.interpreted

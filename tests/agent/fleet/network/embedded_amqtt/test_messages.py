@@ -146,9 +146,9 @@ async def test_only_subscribed_topics_are_passed_to_amqtt(tmp_path):
         async with client_at(device, "a/#") as client, client_at(device, "a/#"):
             client.send(packets.encode_unsubscribe(2, ["a/#"]))
             await asyncio.sleep(0.1)
-            assert device.node.has_subscribers("a/b")
-            assert not device.node.has_subscribers("b")
-        await until(lambda: not device.node.has_subscribers("a/b"), "the end of the session")
+            assert device.node.demand.has_subscribers("a/b")
+            assert not device.node.demand.has_subscribers("b")
+        await until(lambda: not device.node.demand.has_subscribers("a/b"), "the end of the session")
 
 
 async def test_last_messages_before_a_disconnect_arrive_without_the_will(tmp_path):

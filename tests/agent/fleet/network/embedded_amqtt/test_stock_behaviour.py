@@ -66,7 +66,9 @@ async def test_topic_that_the_own_port_refuses_works_between_clients(tmp_path, t
 @pytest.mark.virtual_time
 async def test_client_id_that_looks_like_a_link_is_an_ordinary_client(tmp_path):
     async with device_with(tmp_path) as device, client_at(device, "t", client_id="mesh-gateway"):
-        assert ["mesh-gateway" in each.name for each in device.node.list_clients()] == [True]
+        assert ["mesh-gateway" in each.name for each in device.node.clients.list_clients()] == [
+            True
+        ]
 
 
 @pytest.mark.slow

@@ -103,7 +103,7 @@ async def test_plugins_table_has_the_users_values_also_after_a_restart(tmp_path)
                     await device.node.publish(topic, b"1", qos=1, retained=True)
             await asyncio.sleep(0.1)
             assert Values.table.keys() == {"both", "own", "down"}
-            assert not device.node.has_subscribers("down")
+            assert not device.node.demand.has_subscribers("down")
 
 
 async def test_out_with_retain_keeps_the_last_message_without_a_subscriber(tmp_path):

@@ -77,7 +77,7 @@ async def test_command_precedes_the_message_of_its_result(tmp_path):
 
         def spy(topic, *arguments, **options):
             if "/inference/" in topic:
-                at_result.extend(robot.node.retained_matching(TOPIC))
+                at_result.extend(robot.node.ingress.retained_matching(TOPIC))
             return publish(topic, *arguments, **options)
 
         robot.node.publish_nowait = spy
@@ -167,7 +167,7 @@ async def test_neighbour_publishes_the_will_of_a_killed_device_and_the_restart_b
         await fleet.kill("r1")
         await motor.gets(0.2)
         await fleet.restart("r1")
-        assert list(fleet["desk"]._node.retained_matching(TOPIC)) == [(TOPIC, b"0.2", 0)]
+        assert list(fleet["desk"]._node.ingress.retained_matching(TOPIC)) == [(TOPIC, b"0.2", 0)]
         assert len(fleet.device("r1").node.clients.wills.all_wills()) == 1
 
 
@@ -176,7 +176,7 @@ async def test_reading_that_was_long_on_its_way_is_old_for_the_world_and_for_the
     async with LocalFleet("desk") as fleet:
         robot = await start_robot(fleet, tmp_path)
         desk, published_ns = fleet["desk"]._node, time.monotonic_ns() - 10**9
-        await until(lambda: desk.progress().neighbours, "the link")
+        await until(lambda: desk.replication.progress().neighbours, "the link")
         async with controller(robot) as motor:
             desk._mesh.publish(READING, b'{"m": 1}', published_ns, Policy(lifetime_ms=60_000))
             desk.request_flush()

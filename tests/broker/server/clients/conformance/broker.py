@@ -28,7 +28,7 @@ async def _flockmq(state: Path) -> AsyncIterator[tuple[int, int]]:
     node = BrokerNode("self", store, port=0, websocket_port=0, durability=Durability.PROCESS)
     await node.start()
     try:
-        yield node.port, node.websocket_port
+        yield node.port, node.clients.websocket_port
     finally:
         await node.stop()
 

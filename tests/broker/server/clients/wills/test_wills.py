@@ -176,7 +176,7 @@ async def test_will_of_a_client_that_moves_is_published_when_its_last_connection
 ) -> None:
     async with chain(tmp_path, "abc") as (a, b, c):
         for node in (a, b, c):  # the harness looks for the port of a broker
-            node.broker = node._broker
+            node.broker = node.clients
         async with client(b, "watcher") as watcher:
             await watcher.subscribe("#", 1)
             async with client(c, "pump", will=WILL) as new:
@@ -184,7 +184,7 @@ async def test_will_of_a_client_that_moves_is_published_when_its_last_connection
                     await new.quiet()  # neither has ended the other
                     await old.quiet()
                 await until(
-                    lambda: not a._broker._router.wills.size_bytes, "word that it has moved"
+                    lambda: not a.clients._router.wills.size_bytes, "word that it has moved"
                 )
                 assert await watcher.messages() == []
             assert (await watcher.publish())[1:3] == WILL[:2]
@@ -195,7 +195,7 @@ async def says_online(node, board) -> None:
     """Let a board publish its state, as the only writer of the topic."""
     board.send(packets.encode_publish(WILL[0], b"online", retained=True))
     await board.quiet()
-    node.known_wills.published = lambda _, now=node.clock(): now
+    node.ingress.known_wills.published = lambda _, now=node.clock(): now
 
 
 @pytest.mark.parametrize("is_online", [False, True])
