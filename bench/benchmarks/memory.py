@@ -5,9 +5,10 @@ the libraries of a device, a second one runs the model, and neither does anythin
 case, since a damaged model may crash the process that runs it. The figure covers all processes, and counts each page
 once.
 
-The complete device also has amqtt's port, the page, an identity and a neighbour, which is not counted. Its peer is
-a Mosquitto with one TLS connection, together with a paho program that runs the same model on each reading. That pair
-has no page and stores nothing.
+The complete device also has amqtt's port, the page, an identity and a neighbour, which is not counted. It is
+measured before and after its first HTTP request, which loads the server. Its peer is a Mosquitto with one TLS
+connection, together with a paho program that runs the same model on each reading. That pair has no page and stores
+nothing.
 
 Of the device's private memory, Python with numpy takes 14 MB, other imports 18 MB, and the fork server and the worker
 12 MB more. Most of those 12 MB are copy-on-write pages of Python and numpy, which both sides write to because Python
@@ -20,6 +21,7 @@ import asyncio
 import sys
 from typing import TYPE_CHECKING, Final
 
+import aiohttp
 import aiomqtt
 
 from bench.brokers.brokers import start_mosquitto
@@ -73,7 +75,7 @@ _COMPLETE: Final = """
 port = 0
 
 [http]
-port = 0
+port = {http_port}
 
 [[neighbour]]
 name = "lot-2"
@@ -129,9 +131,11 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         for name, config in in_parts(
             (("device", _CONFIG), ("device with a model", _CONFIG + _MODEL + "unsigned = true\n"))
         ):
-            found[name] = await _measure_device(processes, config, settle_s)
+            found[name] = await _measure(await _start_device(processes, config), settle_s)
             await processes.clear()
-        found["complete device"] = await _measure_complete(processes, settle_s)
+        found["complete device"], found["after a request"] = await _measure_complete(
+            processes, settle_s
+        )
         await processes.clear()
         found["bare programs"] = await _measure_bare(processes)
         await processes.clear()
@@ -147,8 +151,10 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     return result
 
 
-async def _measure_complete(processes: Processes, settle_s: float) -> Memory:
+async def _measure_complete(processes: Processes, settle_s: float) -> tuple[Memory, Memory]:
+    """Measure a complete device before and after its first HTTP request."""
     fleet, ports = processes.directory("fleet"), (free_port(), free_port())
+    http_port = free_port()
     make_fleet(fleet, "town", ["lot-1", "lot-2"])
     path = processes.directory("neighbour") / "device.toml"
     path.write_text(_NEIGHBOUR + _TLS.format(fleet=fleet, name="lot-2", tls_port=ports[1]))
@@ -157,7 +163,7 @@ async def _measure_complete(processes: Processes, settle_s: float) -> Memory:
         _CONFIG
         + _MODEL
         + _TLS.format(fleet=fleet, name="lot-1", tls_port=ports[0])
-        + _COMPLETE.format(tls_port=ports[1])
+        + _COMPLETE.format(tls_port=ports[1], http_port=http_port)
     )
     as_operator = (
         "--host",
@@ -167,13 +173,17 @@ async def _measure_complete(processes: Processes, settle_s: float) -> Memory:
         "--identity",
         str(identity_of(fleet, DESK)),
     )
-    return await _measure_device(processes, config, settle_s, as_operator)
+    pid = await _start_device(processes, config, as_operator)
+    before = await _measure(pid, settle_s)
+    async with aiohttp.request("GET", f"http://127.0.0.1:{http_port}/", raise_for_status=True):
+        pass
+    return before, await _measure(pid, settle_s)
 
 
-async def _measure_device(
-    processes: Processes, config: str, settle_s: float, as_operator: tuple[str, ...] = ()
-) -> Memory:
-    """Start a device, and measure it once its model runs, if it has one."""
+async def _start_device(
+    processes: Processes, config: str, as_operator: tuple[str, ...] = ()
+) -> int:
+    """Start a device, and return its process id once its model runs, if it has one."""
     port, folder = free_port(), processes.directory("device")
     _pack_model(folder / "models" / "occupancy-1")
     path = folder / "device.toml"
@@ -185,6 +195,10 @@ async def _measure_device(
         async with aiomqtt.Client("127.0.0.1", port) as client:
             await client.subscribe("flock/v1/town/inference/lot-1/occupancy")
             await _wait_for_result(client)
+    return pid
+
+
+async def _measure(pid: int, settle_s: float) -> Memory:
     await asyncio.sleep(settle_s)
     return memory_of(family({pid})[pid])
 

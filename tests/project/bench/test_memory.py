@@ -47,6 +47,7 @@ async def test_device_and_bare_programs_are_measured():
         "device",
         "device with a model",
         "complete device",
+        "after a request",
         "bare programs",
         "mosquitto",
         "mosquitto with a model",
