@@ -38,6 +38,8 @@ class Life(NamedTuple):
     """The value of `when` after the end."""
     note: str = ""
     """What the status may say of a rule that has nothing left to watch."""
+    is_empty: bool = False
+    """Whether it ends as a counter at 0 or an empty set, which the dashboard keeps showing."""
 
 
 def expiry(_):
@@ -84,11 +86,11 @@ LIVES = {
        for path, after in RECORD_PATHS.items() for how, steps in RECORD_ENDS.items()},
     **{f"obstacle {how}": Life("floor/map/nearest.distance_m", BELOW, *steps, note="no observer reports")
        for how, steps in OBSTACLE_ENDS.items()},
-    **{f"{path} {how}": Life(path, ABOVE, COUNT, end, 0)
+    **{f"{path} {how}": Life(path, ABOVE, COUNT, end, 0, is_empty=how != "deleted")
        for path in ("count/zelt", "count/+") for how, end in COUNTER_ENDS.items()},
     "max(count/+) deleted": Life("max(count/+)", ABOVE, COUNT, COUNTER_ENDS["deleted"]),
     "set emptied": Life("set/zelt/size", ABOVE, publish(LOCAL + "set/zelt/add", "peg"),
-                        publish(LOCAL + "set/zelt/remove", "peg"), 0),
+                        publish(LOCAL + "set/zelt/remove", "peg"), 0, is_empty=True),
     "agent's goodbye": Life("alive/agents/size", ABOVE, *AGENT, 0),
     "lost agent's goodbye": Life("resources/b/agents.zelt", {"equals": "lost"},
                                  publish(LOCAL + "agent/zelt/heartbeat", "1"), AGENT[1], note="has no agents.zelt"),
@@ -178,7 +180,7 @@ async def test_what_has_ended_is_gone(life, is_off):
         await asyncio.sleep(35)
         assert horn == ["horn ON", "horn OFF"]
         assert model_input(a, life.when) == life.model_gets
-        assert not places_that_show(a, page)
+        assert places_that_show(a, page) == ({"page"} if life.is_empty else set())
         assert all(life.note and life.note in each["why"] for each in a.report()["problems"])
 
         await life.begin(b)

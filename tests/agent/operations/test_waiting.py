@@ -193,7 +193,7 @@ async def test_only_device_waits_for_nothing_if_mdns_cannot_be_used(config_with_
 
 
 async def test_new_board_waits_for_a_device_that_mdns_has_found(config_with_mdns, monkeypatch):
-    monkeypatch.setattr(mdns, "AsyncServiceInfo", Mock())
+    monkeypatch.setattr(mdns, "AsyncServiceInfo", Mock(return_value=Mock(decoded_properties={})))
     monkeypatch.setattr(
         mdns, "read_announcement", lambda *_: mdns.Neighbour("store", "127.0.0.1", 1)
     )

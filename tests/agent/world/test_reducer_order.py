@@ -67,7 +67,7 @@ def inputs(draw):
 
 def _public(subject):
     snapshot = subject.snapshot()
-    parts = ("status", "obstacles", "models", "counts", "tasks")
+    parts = ("status", "obstacles", "models", "counts", "sets")
     return [dict(getattr(snapshot, part)) for part in parts]
 
 

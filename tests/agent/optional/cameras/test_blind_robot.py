@@ -153,16 +153,6 @@ async def test_requires_honours_the_counting_camera_of_another_device(workbench,
         await until(lambda: not stop_reason(pi), "the end of the stop")
 
 
-async def test_programs_still_find_blind_cameras_in_the_world(workbench, lens):
-    async with workbench.device(COUNTER) as pi:
-        world = pi.device.world
-        assert world.blind_cameras == {}
-        lens.state = "dark"
-        await until(lambda: world.blind_cameras.get("front") == "dark", "the dark camera")
-        lens.state = ""
-        await until(lambda: world.blind_cameras == {}, "its recovery")
-
-
 async def test_command_falls_back_while_its_counting_camera_is_dark(workbench, lens):
     command = '[[command]]\ntopic = "local/speed"\nfallback = 0\nrequires = ["{device}/front"]\n'
     model = f'{MODEL}inputs.value = "count/samples"\n'

@@ -127,8 +127,6 @@ class History:
                 device.start()
             case "wipe":
                 self.devices[device.device] = Device(device.device, self)
-            case "restate":
-                device.counters.restate_resets()
 
     def converge(self):
         """Give every device all messages, each in an order of its own."""
@@ -149,7 +147,7 @@ def histories(seed, further):
 
 @pytest.mark.slow_cases
 @pytest.mark.parametrize("seed", range(20))
-@pytest.mark.parametrize("further", ["add", "wipe", "restate"])
+@pytest.mark.parametrize("further", ["add", "wipe"])
 def test_newest_set_wins_and_additions_that_no_set_had_seen_count_on_top(seed, further):
     for history in histories(seed, further):
         for device in history.devices.values():

@@ -77,8 +77,6 @@ class HonestDevice:
 
     async def restart(self):
         await self.node.stop()
-        if (pem := self.seals.signers.take_unsaved()) is not None:
-            self.seals.signers.save(pem)
         await self.start()
 
     @property
