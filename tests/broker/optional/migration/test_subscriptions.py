@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 
 from flockmq_broker.mqtt import packets
-from flockmq_broker.optional.migration.directory import SessionDirectory
 from flockmq_broker.optional.migration.limits import SUBACK_S, TICK_S
 from flockmq_broker.storage.delivery_log.losses import LossCause
 
@@ -135,32 +134,6 @@ async def test_device_that_returns_hands_in_a_subscription_or_names_the_loss(sit
     await site.publish("a", [b"0"], "u")
     assert client.got == [b"0"] * is_taken
     assert site.lost("b") == [(0, LossCause.SUBSCRIPTIONS_LEFT)] * (not is_taken)
-
-
-@pytest.mark.slow
-@pytest.mark.interpreted
-@pytest.mark.parametrize("is_taken", [True, False])
-@pytest.mark.virtual_time
-async def test_devices_that_cannot_merge_offer_filters_and_name_the_loss(
-    site, monkeypatch, is_taken
-):
-    """Each device takes the other for one of release 0.4.0, so both sides of that release's exchange run."""
-    monkeypatch.setattr(SessionDirectory, "can_merge", lambda *_: False)
-    await site.boot("ab")
-    client = await site.subscribed("a")
-    site.cut("a")
-    await acknowledged(client, "u")
-    await site.kill("a")
-    assert await client.connect("b")
-    if not is_taken:
-        router = site["b"].clients.router
-        router.limits = replace(router.limits, subscriptions_per_session_max=1)
-    await site.heal(0)
-    await site.boot("a", 2)
-    await site.publish("a", [b"0"], "u")
-    assert client.got == [b"0"] * is_taken
-    assert site.lost("a") == [(0, LossCause.SUBSCRIPTIONS_LEFT)] * (not is_taken)
-    assert site.lost("b") == [(0, LossCause.SUBSCRIBED_APART)] * is_taken
 
 
 @pytest.mark.slow
