@@ -106,8 +106,7 @@ class OwnedSession:
         """The vector up to which no message waits in the log."""
         self._in_log, self._in_queue = Checkpoints(), Checkpoints()
         """Checkpoints, numbered by log position and by journal serial respectively."""
-        # See `SessionOwner.on_left`. An unclaimed session keeps its queue, which an earlier release can read.
-        session.uses_log |= session.output is None and not self.is_unclaimed
+        session.uses_log |= session.output is None  # see `SessionOwner.on_left`
         self.store()
         self.tracker.store()
 
