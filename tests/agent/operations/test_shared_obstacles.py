@@ -50,9 +50,9 @@ async def shown(fleet, names="abc"):
 
 def set_clock(monkeypatch, fleet, name, ahead_s):
     """Date the operations of a device wrongly."""
-    right, target = LocalDevice.now_ms, fleet.device(name).node
+    right, target, ahead_ms = LocalDevice.now_ms, fleet.device(name).node, round(ahead_s * 1000)
     monkeypatch.setattr(
-        LocalDevice, "now_ms", lambda self: right(self) + ahead_s * 1000 * (self.node is target)
+        LocalDevice, "now_ms", lambda self: right(self) + ahead_ms * (self.node is target)
     )
 
 
@@ -87,6 +87,31 @@ async def test_later_of_a_sighting_and_a_removal_wins_after_a_split(
             await asyncio.sleep(3)
         await fleet.heal()
         assert await shown(fleet) == [[1] * is_sighting_later] * 3
+
+
+@pytest.mark.parametrize("ahead_s", [0, 0.5, 30])
+async def test_report_that_is_just_older_than_a_removal_does_not_bring_it_back(
+    monkeypatch, ahead_s
+):
+    async with swarm(*"abc", floor={}) as fleet:
+        set_clock(monkeypatch, fleet, "a", ahead_s)
+        fleet.cut("a")
+        await sight(fleet, "a")
+        await asyncio.sleep(0.1)
+        await fleet.device("b").remove_obstacle("R4")
+        await fleet.heal()
+        assert await shown(fleet) == [[]] * 3
+
+
+async def test_removal_that_is_repeated_after_a_clock_step_spares_a_later_sighting(monkeypatch):
+    async with swarm(*"ab", floor={}) as fleet:
+        await fleet.device("b").remove_obstacle("R4")
+        await asyncio.sleep(3)
+        await sight(fleet, "a")
+        await asyncio.sleep(3)
+        set_clock(monkeypatch, fleet, "b", 120)
+        await asyncio.sleep(10)
+        assert await shown(fleet, "ab") == [[1], [1]]
 
 
 async def test_report_of_a_device_that_is_gone_stays_removed_on_one_that_joins_later():
