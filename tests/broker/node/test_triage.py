@@ -161,6 +161,21 @@ async def test_own_pose_starts_the_model_that_reads_it_before_it_is_sent(row, is
     assert row.steps[:3] == ([pose, "woken", "send"] if is_read else ["send", pose, "woken"])
 
 
+async def test_report_that_a_pose_causes_is_sent_after_the_model_has_started(row):
+    pose, report = "flock/v1/home/sensor/b/pose", "flock/v1/home/tracks/b/pose"
+
+    def on_pose(_):
+        row.b.publish_nowait(report, SCAN)
+        asyncio.get_running_loop().call_soon(row.steps.append, "model")
+
+    row.b.subscribe(on_pose, prefixes=(pose,))
+    note_sends(row)
+    row.b.ingress.client_publish(pose, b"{}", 0, retained=False)
+    await asyncio.sleep(0.005)
+    steps = [each for each in row.steps if each in {"model", "send", report}]
+    assert steps == ["model", "send", report]
+
+
 @pytest.mark.parametrize(("devices", "sends"), [(3, 1), (FLOODED_DEVICES_MAX + 1, 0)])
 async def test_small_fleet_sends_the_first_report_of_a_burst_before_the_next_is_read(
     row, devices, sends
