@@ -61,7 +61,7 @@ class FloorBasis:
     def age_max_ns(self) -> int:
         """Return the age of the oldest scan or pose on the inputs' floors, whether or not the inputs depend on it."""
         moments = self._by_frame.values()
-        patches = [patch for one in moments for patch in one.floor.track_index.patches.values()]
+        patches = [patch for one in moments for patch in one.floor.track_index.reports]
         scans = [self.at_ns - patch.observer.scanned_ns for patch in patches if patch.observer]
         return max([*scans, *(moment.pose_age_ns for moment in moments)], default=0)
 

@@ -14,7 +14,8 @@ import heapq
 import math
 from bisect import bisect_left
 from functools import cached_property
-from operator import itemgetter
+from itertools import takewhile
+from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.world.floor.cautious import reach_m
@@ -225,6 +226,11 @@ class SpatialIndex:
         return local.values()
 
     @cached_property
+    def reports(self) -> list[Patch]:
+        """The entries of observers' reports. They sort before those of obstacles, of which there may be thousands."""
+        return list(takewhile(attrgetter("observer"), self.patches.values()))
+
+    @cached_property
     def kinds(self) -> set[str]:
         """The kinds of all objects in the index, such as `person`."""
         return set[str]().union(*(patch.kinds for patch in self.patches.values()))
@@ -261,7 +267,10 @@ class SpatialIndex:
         return twins
 
     def outward(self, circle: Circle, kinds: Collection[str]) -> Iterator[tuple[float, str]]:
-        """Yield the distance and the id of each object of these kinds, or of all, in a circle; nearest first."""
+        """Yield the distance and the id of each object of these kinds, or of all, in a circle; nearest first.
+
+        A distance with an empty id says that no later object is nearer.
+        """
         centre, inner_m = circle.centre, -math.inf
         spots: list[tuple[float, str]] = []
         # The vicinity comes first, so a caller that stops early never scans the rest of the floor.
@@ -269,10 +278,10 @@ class SpatialIndex:
             ring = [
                 (gap_m, patch)
                 for patch in self.around(Circle(centre, outer_m))
-                if inner_m
+                if not (kinds and patch.kinds.isdisjoint(kinds))
+                and inner_m
                 < (gap_m := math.dist(centre, patch.bounds[0]) - patch.bounds[1])
                 <= outer_m
-                and not (kinds and patch.kinds.isdisjoint(kinds))
             ]
             for gap_m, patch in sorted(ring, key=itemgetter(0)):
                 while spots and spots[0][0] <= gap_m:
@@ -282,6 +291,8 @@ class SpatialIndex:
                         heapq.heappush(spots, (math.dist(centre, place) - spot_m, object_id))
             while spots and spots[0][0] <= outer_m:
                 yield heapq.heappop(spots)
+            if outer_m < circle.radius_m:
+                yield outer_m, ""
             inner_m = outer_m
 
 
