@@ -19,7 +19,7 @@ from flockmq_agent.world.floor.index import Circle, Patch
 from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Polygon, Track
     from flockmq_agent.world.floor.fusion import ObservedTrack
@@ -34,6 +34,8 @@ OFF_COURSE_MPS: Final = 1.0
 """How much a track's velocity must change to be relevant: somebody has started or stopped."""
 TURN_RAD: Final = 0.1
 """How far the device's heading must deviate to be relevant. This angle moves an object at 2 m by `OFF_COURSE_M`."""
+UNEXAMINED_MAX: Final = 256
+"""How many changes may wait to be examined. 100 observers cause about 100 between two poses."""
 
 
 class _Area(NamedTuple):
@@ -61,15 +63,15 @@ class FloorChanges:
         self._areas: list[_Area] | None = None
         self._surroundings: dict[Floor, Circle] = {}
         """By floor: a circle around all areas that the last decision read or that commands require to be watched."""
-        self._has_changed = True
+        self._unexamined: list[Patch | None] = [None]
         self.has_scan = False
-        """Whether a scan of the inputs' area has arrived since the decision, even one without a relevant change."""
+        """Whether the examined changes have a scan of the inputs' area, even one without a relevant change."""
         self._state.watchers.append(self)
 
     def decided(self, moments: Mapping[Need, FloorMoment]) -> None:
         """Record the floor state that a decision has just used, as the baseline for detecting changes."""
         self._moments, self._areas = moments, None
-        self._has_changed = self.has_scan = False
+        self._unexamined, self.has_scan = [], False
 
     def prepare(self) -> list[_Area]:
         """Return and cache the areas that the last decision read. Calling this early speeds up the next report."""
@@ -79,18 +81,28 @@ class FloorChanges:
 
     def take(self) -> bool:
         """Return whether the floor has had a relevant change since both the last call and the last decision."""
-        has_changed, self._has_changed = self._has_changed, False
-        return has_changed
+        return self.has_relevant(self.take_unexamined())
+
+    def take_unexamined(self) -> list[Patch | None]:
+        """Remove and return the new changes. `has_relevant` can examine them at any time before the next decision."""
+        changes, self._unexamined = self._unexamined, []
+        return changes
+
+    def has_relevant(self, changes: Sequence[Patch | None]) -> bool:
+        """Return whether a changed report, landmark or obstacle could alter the last decision. None always can."""
+        for patch in changes:
+            if patch is None or not self._moments:
+                return True
+            areas = self.prepare()
+            if not self._is_distant(patch) and any(self._is_relevant(patch, one) for one in areas):
+                return True
+        return False
 
     def on_change(self, patch: Patch | None) -> None:
-        """Record whether a changed report, landmark or obstacle could alter the last decision. None always can."""
-        if self._has_changed or patch is None or not self._moments:
-            self._has_changed = True
-            return
-        areas = self.prepare()
-        if self._is_distant(patch):
-            return
-        self._has_changed = any(self._is_relevant(patch, area) for area in areas)
+        """Record a change. It is examined only on demand, since the next decision often comes first."""
+        self._unexamined.append(patch)
+        if len(self._unexamined) > UNEXAMINED_MAX and self.take():
+            self._unexamined.append(None)
 
     def _is_distant(self, patch: Patch) -> bool:
         """Return whether an observer's new report, and its report at the last decision, miss all relevant areas.
@@ -140,12 +152,15 @@ class FloorChanges:
         new = patch.observer
         if new is None:
             return bool(patch.touching(area.objects, area.kinds))
-        if new.sensor == POSE_REPORT and new.device == self._device and area.moment.pose is None:
+        is_own_pose = new.sensor == POSE_REPORT and new.device == self._device
+        if is_own_pose and area.moment.pose is None:
             return area.zone is None
+        if is_own_pose and area.moment.own is not None and area.moment.own is self._state.own_pose:
+            return False  # the decision has come before the report of its pose
         before = area.moment.floor.patch_of(new.device, new.sensor)
         if before is None or (old := before.observer) is None:
             return False  # it is of another frame, since the first report of an observer is relevant anyway
-        if new.sensor == POSE_REPORT and new.device == self._device:
+        if is_own_pose:
             return self._is_ageing(old, new) or _has_jumped(new, area.moment)
         for object_id in patch.spots.keys() - before.spots.keys():  # newcomers are quickest to find
             place, radius_m, kind = patch.spots[object_id]

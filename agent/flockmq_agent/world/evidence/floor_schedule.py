@@ -14,13 +14,14 @@ from collections import deque
 from statistics import median_low
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.world.evidence.floor_changes import FloorChanges
+from flockmq_agent.world.evidence.floor_changes import UNEXAMINED_MAX, FloorChanges
 from flockmq_broker.api.topics import classify
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq_agent.world.evidence.floor_basis import FloorBasis
+    from flockmq_agent.world.floor.index import Patch
     from flockmq_agent.world.reducer import World
 
 FLOOR_PERIOD_NS: Final = 100_000_000
@@ -76,6 +77,8 @@ class FloorSchedule:
         """The time between poses; 0 while it is unknown."""
         self._waiting_until_ns: float = math.inf
         """When a change that waits for a pose decides without it."""
+        self._postponed: list[tuple[int, list[Patch | None]]] = []
+        """Changes with their times of arrival. Whether they are relevant matters only if the next pose is late."""
 
     def decided(self, basis: FloorBasis) -> None:
         """Note the floor on which a decision has just been made."""
@@ -85,6 +88,7 @@ class FloorSchedule:
     def note_attempt(self, now_ns: int) -> None:
         """Restart the timer, since a decision has been made or asked for."""
         self._decided_ns, self._waiting_until_ns = now_ns, math.inf
+        self._postponed.clear()
 
     def note_pose(self, now_ns: int) -> None:
         """Note the arrival of the robot's own pose, which always decides."""
@@ -95,8 +99,15 @@ class FloorSchedule:
 
     def decides_after_messages(self, now_ns: int) -> bool:
         """Return whether the applied messages bring a change or a scan that decides now."""
+        if self.waits_for_pose(now_ns):
+            if changes := self.changes.take_unexamined():
+                self._postponed.append((now_ns, changes))
+                if len(self._postponed) > UNEXAMINED_MAX:
+                    self._examine_postponed()
+            return False
+        has_changed = self.changes.take()
         has_scan, self.changes.has_scan = self.changes.has_scan, False
-        if self.changes.take():
+        if has_changed:
             decides = self.decides_after_change(now_ns)
         else:
             wait_ns = FLOOR_PERIOD_NS + JITTER_NS if self.has_commands else SCAN_WAIT_NS
@@ -116,18 +127,32 @@ class FloorSchedule:
 
     def decides_after_change(self, now_ns: int) -> bool:
         """Return whether a relevant change decides now. Otherwise it waits for the next pose, but not for long."""
-        if self.has_commands or not self._expects_pose(now_ns, CHANGE_WAIT_NS):
+        if not self.waits_for_pose(now_ns):
             return True
         self._waiting_until_ns = min(self._waiting_until_ns, now_ns + CHANGE_WAIT_NS)
         return False
 
+    def waits_for_pose(self, now_ns: int) -> bool:
+        """Return whether the next pose is so near that no change or scan decides before it."""
+        return not self.has_commands and self._expects_pose(now_ns, CHANGE_WAIT_NS)
+
     @property
     def due_ns(self) -> int:
         """When the timer decides, unless something else does first."""
+        if self._postponed:
+            self._examine_postponed()
         due_ns = max(self._decided_ns, self._received_ns + JITTER_NS) + FLOOR_PERIOD_NS
         if not self.has_commands and (self._period_ns <= MOVING_PERIOD_NS or self._stands()):
             due_ns = max(due_ns, self._overdue_ns())
         return int(min(due_ns, self._waiting_until_ns))
+
+    def _examine_postponed(self) -> None:
+        for at_ns, changes in self._postponed:
+            if self.changes.has_relevant(changes):
+                self._waiting_until_ns = min(self._waiting_until_ns, at_ns + CHANGE_WAIT_NS)
+                break
+        self._postponed.clear()
+        self.changes.has_scan = False
 
     def _expects_pose(self, now_ns: int, within_ns: int) -> bool:
         if self._pose_ns is None or now_ns >= self._overdue_ns():
