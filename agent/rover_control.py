@@ -15,6 +15,7 @@ import inspect
 import json
 import math
 import os
+import queue
 import signal
 import sys
 import threading
@@ -39,6 +40,8 @@ ANSWER_S = 1
 """How long `obey` waits for the retained reasons. A device answers at once, unless it is still starting."""
 CATCH_S = 1
 """How long the agent has to catch a sensor error in a background task. This is about two of its steps."""
+IDLE_S = 1
+"""How long a thread waits for another sensor read before it exits. Starting one for each read would delay it."""
 END_S = 5
 """How long an exiting agent waits for the motors to stop."""
 EXIT_S = 3
@@ -108,6 +111,8 @@ class Control:
         self._reads: tuple[_Read, ...] = ()
         """Oldest first. Replaced as a whole, so that the motor thread can read it without a lock."""
         self._reads_change, self._may_read = threading.Condition(), True
+        self._calls: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+        self._idle_threads = threading.Semaphore(0)
         self._checked_at_s = time.monotonic()
 
     def drive(self, *command: Any) -> None:
@@ -216,7 +221,11 @@ class Control:
                 "a sensor read is waiting for another, because only the rover's own methods are read at the same time; "
                 "if the sensors are independent, give each its own method in the rover's class"
             )
-        threading.Thread(target=self._call, args=(sensor, read, answer), daemon=True).start()
+        if not self._idle_threads.acquire(blocking=False):
+            threading.Thread(target=self._run_reads, daemon=True).start()
+        with self._reads_change:
+            self._reads += (read,)
+        self._calls.put(partial(self._call, sensor, read, answer))
         try:
             value, error = await asyncio.wrap_future(answer)
         except asyncio.CancelledError:
@@ -313,6 +322,19 @@ class Control:
 
     # Sensors.
 
+    def _run_reads(self) -> None:
+        """Read one sensor after another, until no read has needed this thread for IDLE_S."""
+        while True:
+            try:
+                call = self._calls.get(timeout=IDLE_S)
+            except queue.Empty:
+                if self._idle_threads.acquire(blocking=False):  # or else a read counts on it
+                    return
+            else:
+                call()
+                del call  # it holds the sensor's value, which may be a driver's buffer
+                self._idle_threads.release()
+
     def _call(
         self, sensor: Callable[[], Any], read: _Read, answer: Future[tuple[Any, Exception | None]]
     ) -> None:
@@ -320,7 +342,6 @@ class Control:
         outcome: tuple[Any, Exception | None]
         try:
             with self._reads_change:
-                self._reads += (read,)
                 while not answer.cancelled() and self._must_wait(read):
                     self._reads_change.wait(CHECK_S)
                 if not self._may_read or not answer.set_running_or_notify_cancel():

@@ -133,6 +133,11 @@ async def test_time_in_the_queue_does_not_count_as_hanging(control, motors, rove
     await waiting
 
 
+async def test_successive_reads_share_their_threads(control):
+    threads = {await control.read(threading.current_thread) for _ in range(50)}
+    assert len(threads) < 10
+
+
 async def test_reads_that_were_given_up_leave_no_threads_behind_a_hanging_one(
     control, rover, caplog
 ):
