@@ -50,13 +50,15 @@ class Triage:
         self._schedule, self.tick = schedule, tick
         self.needs_commit = False
         """Whether a deferred event must not wait for the tick, but only for the commit."""
+        self._classified: tuple[Event | None, int] = None, _OTHER
+        """The last event whose kind was needed, and that kind. The steps of an advance ask about the same one."""
 
     def on_frame(self) -> None:
         """Schedule an advance or a flush after a frame. One run serves all sockets that are readable now."""
         schedule = self._schedule
         if schedule.advances:
             return
-        if schedule.ends_at_once() or (self._events and not _kind_of(self._events[0])):
+        if schedule.ends_at_once() or (self._events and not self._kind(self._events[0])):
             schedule.request()
         else:
             schedule.request_advance()
@@ -81,9 +83,9 @@ class Triage:
         if not isinstance(event, DeliveryEvent) or event.header is None:
             return False
         if event.origin != self._device:
-            return event.header.lane == EVENTS_LANE and _kind_of(event) == _URGENT_CHANGES
+            return event.header.lane == EVENTS_LANE and self._kind(event) == _URGENT_CHANGES
         return (
-            _kind_of(event) == _LATEST_VALUES
+            self._kind(event) == _LATEST_VALUES
             and any(classify(message.topic).name == "sensor" for message in event.messages)
             and self._is_read(event)
         )
@@ -94,7 +96,7 @@ class Triage:
         awaited: list[DeliveryEvent] = []
         while events:
             event = events[0]
-            if not (isinstance(event, DeliveryEvent) and (kind := _kind_of(event))):
+            if not (isinstance(event, DeliveryEvent) and (kind := self._kind(event))):
                 break
             if not self._is_awaited(event, kind):
                 tick.defer(event)
@@ -109,7 +111,7 @@ class Triage:
 
     def release(self) -> None:
         """Put all deferred events back into the mesh's queue, since the turn ends."""
-        self.needs_commit = False
+        self.needs_commit, self._classified = False, (None, _OTHER)
         self.tick.release(self._events)
 
     def take_early(self) -> list[DeliveryEvent]:
@@ -120,6 +122,11 @@ class Triage:
             early.append(first)
             events.popleft()
         return early
+
+    def _kind(self, event: Event) -> int:
+        if event is not self._classified[0]:
+            self._classified = event, _kind_of(event)
+        return self._classified[1]
 
     def _is_awaited(self, event: DeliveryEvent, kind: int) -> bool:
         if kind == _URGENT_CHANGES:

@@ -65,7 +65,8 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
         places: list[Point] = []
         for observed in with_shifted(self.observed_tracks):
             track = observed.track
-            places += detected_place(track), predicted_place(observed, at_ns)
+            detected = detected_place(track)
+            places += detected, _moved(detected, track.velocity, at_ns - detected_ns(observed))
             if track.detected_at is not None:  # the filter is elsewhere
                 places.append(_moved(track.position, track.velocity, at_ns - observed.at_ns))
             if track.expected_at is not None:  # the track's identity or its velocity is wrong
@@ -79,15 +80,12 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
         body = self.body
         if body is not None and at_ns <= body.due_ns and not self.is_lost:
             return (0.0, 0.0) if place == body.track.expected_at else body.track.velocity
-        stands = any(
-            place == observed.track.expected_at
-            or (
-                place == detected_place(observed.track)
-                and (observed.track.age_ms or at_ns > observed.due_ns)
-            )
-            for observed in with_shifted(self.observed_tracks)
-        )
-        return (0.0, 0.0) if stands else (self.object.vx_mps, self.object.vy_mps)
+        for observed in with_shifted(self.observed_tracks):
+            track = observed.track
+            is_missed = track.age_ms or at_ns > observed.due_ns
+            if place == track.expected_at or (is_missed and place == detected_place(track)):
+                return 0.0, 0.0
+        return self.object.vx_mps, self.object.vy_mps
 
     def may_be_in(self, outline: Polygon) -> bool:
         """Return whether any possible position of the object, at the time of its newest scan, is in a polygon."""
@@ -106,15 +104,19 @@ def detected_ns(observed: ObservedTrack) -> int:
 
 def detected_place(track: Track) -> Point:
     """Return where a track was last detected."""
+    if track.detected_at or not track.age_ms:
+        return track.detected_at or track.position
     (x, y), (vx, vy), seconds = track.position, track.velocity, track.age_ms / 1e3
-    return track.detected_at or (x - vx * seconds, y - vy * seconds)
+    return x - vx * seconds, y - vy * seconds
 
 
 def reach_m(track: Track, jumped_from: Iterable[tuple[int, Point]] = ()) -> float:
     """Return how far from a track's position its object may be, by any of its detections or predictions."""
-    radius_m = math.hypot(*track.velocity) * PREDICTION_S_MAX
-    if track.age_ms or track.detected_at:
-        radius_m += math.dist(track.position, detected_place(track))
+    speed_mps = math.hypot(*track.velocity)
+    if track.detected_at:
+        radius_m = speed_mps * PREDICTION_S_MAX + math.dist(track.position, track.detected_at)
+    else:
+        radius_m = speed_mps * (PREDICTION_S_MAX + track.age_ms / 1e3)
     if track.expected_at:
         radius_m += math.dist(track.position, track.expected_at)
     for _, place in jumped_from:

@@ -63,6 +63,10 @@ class Estimate(msgspec.Struct, frozen=True, gc=False):
 
 def fuse(observed_tracks: Sequence[ObservedTrack], at_ns: int) -> Estimate:
     """Return the weighted mean of one or more tracks, predicted for the time `at_ns`."""
+    if len(observed_tracks) == 1:
+        track, seconds = observed_tracks[0].track, (at_ns - observed_tracks[0].at_ns) / 1e9
+        (x, y), (vx, vy), (xx, xy, yy, vv) = track.position, track.velocity, track.variance
+        return Estimate(x + vx * seconds, y + vy * seconds, vx, vy, (xx, xy, yy), vv)
     # Sums of information matrices (inverse covariances), and of these times position and velocity.
     pxx = pxy = pyy = px = py = vxx = vxy = vyy = sum_vx = sum_vy = 0.0
     velocity_variance = math.inf
@@ -71,8 +75,6 @@ def fuse(observed_tracks: Sequence[ObservedTrack], at_ns: int) -> Estimate:
         (x, y), (vx, vy), (xx, xy, yy, vv) = track.position, track.velocity, track.variance
         seconds = (at_ns - observed.at_ns) / 1e9
         x, y = x + vx * seconds, y + vy * seconds
-        if len(observed_tracks) == 1:
-            return Estimate(x, y, vx, vy, (xx, xy, yy), vv)
         determinant = xx * yy - xy * xy
         a, b, c = yy / determinant, -xy / determinant, xx / determinant
         pxx, pxy, pyy = pxx + a, pxy + b, pyy + c

@@ -14,7 +14,7 @@ import heapq
 import math
 from bisect import bisect_left
 from functools import cached_property
-from itertools import takewhile
+from itertools import repeat, takewhile
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -60,7 +60,7 @@ class Circle(NamedTuple):
             return cls((0.0, 0.0), -math.inf)
         left, bottom, right, top = bounds_of(points)
         centre = (left + right) / 2, (bottom + top) / 2
-        return cls(centre, max([math.dist(centre, point) for point in points]) + margin_m)
+        return cls(centre, max(map(math.dist, repeat(centre), points)) + margin_m)
 
     def joined(self, other: Circle) -> Circle:
         """Return a circle that contains this one and another, around the centre of the larger."""
@@ -142,8 +142,9 @@ class Patch:
     @cached_property
     def observed_tracks(self) -> Mapping[str, ObservedTrack]:
         """The tracks by object id."""
-        observed_tracks = self.observer.observed_tracks() if self.observer else ()
-        return {observed.track.object: observed for observed in observed_tracks}
+        if self.observer is None:
+            return {}
+        return dict(zip(self.spots, self.observer.observed_tracks(), strict=True))
 
     @cached_property
     def extent(self) -> Circle:

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.world.floor.hall import NO_HALL
 from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.walking import way_m
 
@@ -77,16 +76,20 @@ class NearbySearch:
 
     def _advance(self) -> None:
         own_x, own_y, cos, sin = self._pose
+        origin, hall = (own_x, own_y), self._floor.hall
         objects, clear_m = next(self._steps)
         self._clear_m = clear_m - self._widest_m
         for cautious in objects:
-            hall = NO_HALL if self._is_in_own_sight(cautious) else self._floor.hall
+            is_straight = hall.is_open or self._is_in_own_sight(cautious)
             radius_m = self._bodies.radius_m(cautious)
-            for x, y in cautious.places(self._now_ns):
-                dx, dy = x - own_x, y - own_y
+            for place in cautious.places(self._now_ns):
+                dx, dy = place[0] - own_x, place[1] - own_y
                 ahead_m, left_m = dx * cos + dy * sin, dy * cos - dx * sin
-                centre_m = way_m(hall, (own_x, own_y), (x, y), self.range_m + radius_m)
-                near = Nearby(max(centre_m - radius_m, 0.0), ahead_m, left_m, (x, y), cautious)
+                if is_straight:
+                    centre_m = math.dist(origin, place)
+                else:
+                    centre_m = way_m(hall, origin, place, self.range_m + radius_m)
+                near = Nearby(max(centre_m - radius_m, 0.0), ahead_m, left_m, place, cautious)
                 insort(self._nearest, near, key=_nearest_first)
 
     def _is_in_own_sight(self, cautious: CautiousObject) -> bool:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.world.floor.fusion import Estimate, ObservedTrack, clusters
+from flockmq_agent.world.floor.fusion import Estimate, ObservedTrack, clusters, fuse
 from flockmq_agent.world.floor.observing import POSE_REPORT
 
 if TYPE_CHECKING:
@@ -111,6 +111,10 @@ def fused_objects(
     object_id: str, frame: str, observed_tracks: Sequence[ObservedTrack]
 ) -> dict[str, FloorObject]:
     """Return the objects that the tracks of one id make: usually one, and more if the tracks contradict each other."""
+    if len(observed_tracks) == 1 and observed_tracks[0].track.state == "seen":  # the usual case
+        at_ns = observed_tracks[0].at_ns
+        estimate = fuse(observed_tracks, at_ns)
+        return {object_id: object_of(object_id, frame, observed_tracks, estimate, at_ns)}
     objects: dict[str, FloorObject] = {}
     seen, at_ns, due_ns = _seen(observed_tracks)
     if not seen:
