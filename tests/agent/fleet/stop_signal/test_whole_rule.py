@@ -16,6 +16,8 @@ from tests.agent.fleet.stop_signal.robots import GO, STOP, order
 from tests.agent.optional.hall.commands.robots import curve_settings
 
 NAMES = "r1", "r2", "r3"
+SEEDS = [pytest.param(seed, marks=[pytest.mark.long] * (seed >= 10)) for seed in range(30)]
+"""Each takes about five seconds, so most are left to `make test-long`."""
 STEPS = 14
 SETTLE_S = 8
 CLOCK_ERRORS_MS = 0, 3_600_000, -3_600_000
@@ -59,7 +61,8 @@ class Trial:
         self._speeds, self._moved = {}, set()
 
     async def add(self, name, folder):
-        settings = curve_settings(topic="local/speed", fallback=0, requires=["{device}/lidar"])
+        settings = curve_settings(topic="local/speed", fallback=0)
+        settings["floor"] |= {"observers": {"lidar": {}}}
         await self.fleet.add_device(settings | {"device": name, "swarm": str(folder)})
         self.fleet.run(name, self._hardware)
 
@@ -117,7 +120,7 @@ class Trial:
 
 @pytest.mark.slow
 @pytest.mark.virtual_time
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", SEEDS)
 async def test_robots_move_exactly_while_they_may(seed, tmp_path, monkeypatch):
     choices, clock_error_ms = random.Random(seed), [0]
     monkeypatch.setattr(publishing, "wall_ms", lambda: int(time.time() * 1e3) + clock_error_ms[0])

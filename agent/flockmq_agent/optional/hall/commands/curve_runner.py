@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 class CurveRunner:
     """Connects one command with a curve to the world, and declares the ground that it needs.
 
-    A robot's curve requires the robot's own observers, unless `watched` lets any observer cover its ground.
+    A curve requires its device's own observers, unless `watched` lets any observer cover its ground.
     """
 
     def __init__(
         self, command: Command, world: World, sensors: OwnSensors, blind_cameras: Mapping[str, str]
     ) -> None:
         self._own: OwnSources | None = None
-        if command.settings.pose and command.settings.watched is None:
+        if command.settings.watched is None:
             self._own = OwnSources(
                 sensors, world, blind_cameras, lambda _, ms: f"age_max_ms = {ms} in [[command]]"
             )

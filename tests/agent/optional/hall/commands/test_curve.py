@@ -111,3 +111,12 @@ async def test_robot_without_its_lidar_crawls_unless_others_cover_its_watched_gr
     assert await drive.speed(2) == FULL
     del drive.scans["robot/lidar"]
     assert await drive.speed(5) == speed
+
+
+@pytest.mark.virtual_time
+async def test_machine_with_a_fixed_pose_crawls_without_its_lidar():
+    drive = Drive(floor={"pose": [0, 0, 0]}, **AHEAD)
+    drive.sees("robot/lidar")
+    assert await drive.speed(2) == FULL
+    del drive.scans["robot/lidar"]
+    assert await drive.speed(5) == CRAWL
