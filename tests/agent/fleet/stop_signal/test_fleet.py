@@ -3,10 +3,11 @@
 import asyncio
 import json
 import shutil
+from collections import defaultdict
 
 import pytest
 
-from flockmq.testing import LocalFleet
+from flockmq.testing import LocalFleet, network
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
 from flockmq_broker.base.runtime.wall_clock import wall_ms
@@ -87,6 +88,43 @@ async def test_robot_at_the_end_of_a_chain_follows_stop_and_go_at_once():
         assert causes(r3) == {"operator"}
         await order(r1, GO)
         assert not causes(r3)
+
+
+@pytest.fixture
+def slow_radio(monkeypatch):
+    """Let each link carry its frames one after the other, at 1 Mbit/s."""
+    free_s, put = defaultdict(float), network._End._put
+
+    def put_slowly(end, frames):
+        loop = asyncio.get_running_loop()
+        for frame in frames or [b""]:
+            free_s[end] = max(free_s[end], loop.time()) + (len(frame) + 40) * 8 / 1e6
+            loop.call_at(free_s[end], put, end, frames and [frame])
+
+    monkeypatch.setattr(network._End, "_put", put_slowly)
+
+
+@pytest.mark.slow
+@pytest.mark.virtual_time
+@pytest.mark.usefixtures("slow_radio")
+async def test_returning_robot_does_not_obey_a_go_that_arrives_ahead_of_the_next_stop():
+    async with LocalFleet() as fleet:
+        r1, r2 = await fleet.add_device(robot("r1")), await fleet.add_device(robot("r2"))
+        await order(r1, STOP)
+        await until(lambda: causes(r2) == {"operator"}, "the first stop")
+        fleet.cut("r2")
+        await asyncio.sleep(10)
+        await order(r1, GO)
+        for _ in range(200):
+            await r1.node.publish("log/r1", bytes(2000), qos=1)
+        await order(r1, STOP)
+        signals = []
+        r2.node.subscribe(signals.extend, prefixes=("local/flockmq/stop",))
+        await fleet.heal()
+        await asyncio.sleep(10)
+        assert all("operator" in json.loads(signal.payload) for signal in signals)
+        await order(r1, GO)
+        await until(lambda: not causes(r2), "the end of the stop")
 
 
 @pytest.fixture
