@@ -116,6 +116,7 @@ async def test_robot_without_its_lidar_crawls_unless_others_cover_its_watched_gr
 @pytest.mark.virtual_time
 async def test_machine_with_a_fixed_pose_crawls_without_its_lidar():
     drive = Drive(floor={"pose": [0, 0, 0]}, **AHEAD)
+    drive.sees("camera")
     drive.sees("robot/lidar")
     assert await drive.speed(2) == FULL
     del drive.scans["robot/lidar"]
