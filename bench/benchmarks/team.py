@@ -10,6 +10,8 @@ to the motors, and the CPU time of all of a rover's processes.
 
 from __future__ import annotations
 
+import asyncio
+from functools import partial
 from statistics import fmean
 from typing import Any, Final
 
@@ -45,12 +47,13 @@ async def run(
         system, _, variant = row.partition("-")
         if variant != "real":
             loss = LOSS_PERCENT / 100 if variant else 0
-            runs = [
-                await _measure(
-                    is_real=False, system=system, seed=seed, loss=loss, seconds=seconds or VIRTUAL_S
-                )
-                for seed in SEEDS[: 1 if quick else None]
-            ]
+            measure = partial(
+                _measure, is_real=False, system=system, loss=loss, seconds=seconds or VIRTUAL_S
+            )
+            # On virtual time, the runs cannot disturb each other.
+            runs = await asyncio.gather(
+                *(measure(seed=seed) for seed in SEEDS[: 1 if quick else None])
+            )
             means = {figure: fmean(each[figure] for each in runs) for figure in runs[0]}
             scores, samples[row] = (
                 [each["samples_per_min"] for each in runs],

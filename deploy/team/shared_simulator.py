@@ -1,7 +1,7 @@
 """One simulated field for all rovers. `flockmq swarm run` and `LocalSwarm` start this program once.
 
-Samples lie in patches, and a new patch appears when one is empty. A rover collects a sample by standing on it. Each
-request of hardware.py is a line of JSON, such as `["r1", "drive", 1, 0, 0]`, and so is its answer.
+The samples lie in a patch. Once it is empty, a new one appears elsewhere. A rover collects a sample by standing on it.
+Each request of hardware.py is a line of JSON, such as `["r1", "drive", 1, 0, 0]`, and so is its answer.
 """
 
 import asyncio
@@ -17,11 +17,11 @@ from itertools import combinations
 from typing import Any
 
 HALF_M = 6  # the field reaches this far from the origin
-PATCHES = 3
-PATCH = [(-0.6, -0.6), (-0.6, 0.6), (0.6, -0.6), (0.6, 0.6)]  # the samples around a patch's centre
+PATCH = [complex(x, y) for x in (-1.2, 0, 1.2) for y in (-0.6, 0.6)]  # around its centre
+APART_M = 5  # the least distance from a patch to the next
 SIGHT_M = 1.5
 REACH_M = 0.3
-COLLECT_S = 2  # how long a rover must stay within reach of a sample
+COLLECT_S = 4  # how long a rover must stay within reach of a sample
 BUMP_M = 0.4  # rovers touch at this distance; the simulation counts that, but lets them pass
 ACCELERATION_MPS2 = 4
 TIMEOUT_S = 1  # the motors stop by themselves if no command arrives for this long
@@ -51,7 +51,8 @@ class Field:
         self.bumps = 0
         self._chance, self._now_s, self._say = random.Random(seed), now_s, say  # noqa: S311 - no secret
         self._touching: set[tuple[str, str]] = set()
-        self._patches = [self._new_patch() for _ in range(PATCHES)]
+        self._centre = 0j
+        self._scatter()
 
     def answer(self, now_s: float, rover: str, request: str, *arguments: float) -> Any:
         """Advance the simulation to a time, and answer a request of a rover's hardware."""
@@ -108,21 +109,18 @@ class Field:
             self.collectors[near[0]] = rover
             body.collected, body.standing_s = body.collected + 1, 0
             self._say(f"{rover} has collected {near[0]}")
-            self._patches = [
-                patch if patch & self.samples.keys() else self._new_patch()
-                for patch in self._patches
-            ]
+            if not self.samples:
+                self._scatter()
 
-    def _new_patch(self) -> set[str]:
-        """Scatter a patch of samples at a distance from the others, and return their names."""
-        while True:
-            centre = complex(*(self._chance.uniform(1 - HALF_M, HALF_M - 1) for _ in "xy"))
-            if all(abs(place - centre) > 2 for place in self.samples.values()):
-                break
-        first = len(self.samples) + len(self.collectors) + 1
-        patch = {f"s{first + index}": centre + complex(*at) for index, at in enumerate(PATCH)}
-        self.samples |= patch
-        return set(patch)
+    def _scatter(self) -> None:
+        """Put a new patch of samples at a distance from the last one."""
+        last = self._centre
+        while abs(self._centre - last) < APART_M:
+            self._centre = complex(
+                *(self._chance.uniform(1.5 - HALF_M, HALF_M - 1.5) for _ in "xy")
+            )
+        places = enumerate(PATCH, len(self.collectors) + 1)
+        self.samples = {f"s{number}": self._centre + place for number, place in places}
 
 
 def _direction(angle_rad: float) -> complex:
