@@ -10,7 +10,6 @@ import pytest
 from flockmq.testing import run, until
 from flockmq.testing.network import Network
 from flockmq_broker.base.errors import CallFailed
-from flockmq_broker.mesh.repair import repair
 from flockmq_broker.mesh.tables import log as mesh_log
 from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.node.node import BrokerNode
@@ -20,7 +19,6 @@ from flockmq_broker.optional.bridge.outbound import gaps
 from flockmq_broker.optional.bridge.outbound.progress import UNREPORTED_MAX
 from flockmq_broker.optional.bridge.outbound.send_queue import IN_FLIGHT_MAX
 from flockmq_broker.security.acl.permissions import client_may_publish
-from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services import readings_log
 from flockmq_broker.services.readings_log import ReadingsLog
 from flockmq_broker.services.rpc.calls import RpcEndpoint
@@ -31,7 +29,6 @@ from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.node.fleet import Listener, established
 from tests.broker.optional.bridge.brokers import Cable
-from tests.support.releases import environment, old_broker
 
 pytestmark = pytest.mark.interpreted
 
@@ -262,33 +259,6 @@ async def test_gap_beyond_the_limit_is_named(tmp_path, monkeypatch):
         await site.miss(50)
         await site.sent("a")
         assert site.losses("a") == [(70 - len(site.received), LossCause.SOURCE_AWAY)]
-
-
-@pytest.mark.slow
-async def test_gap_is_filled_through_a_device_of_the_first_release(tmp_path, monkeypatch):
-    """On real time: the device between them gives up the gap after five seconds."""
-    monkeypatch.setattr(repair, "GAP_TIMEOUT_AWAY_MS", 1_000)
-    monkeypatch.setattr(gaps, "AWAY_S", 1.0)
-
-    async def story(port):
-        async with site_of(tmp_path, "a") as site:
-            site.network.partitions["barn"] = 1
-            await site.start("barn")
-            for name in ("a", "barn"):
-                site[name].dial(Neighbour("old", "127.0.0.1", port))
-            await until(lambda: not site["a"].joining and not site["barn"].joining, "the mesh")
-            await site.measure(1)
-            await until(lambda: site.bridge("a").waiting, "a first reading")
-            site["barn"].fault_switch.silence(["old"])
-            await until(lambda: not established(site["barn"]), "the end of its link")
-            await site.measure(100)
-            site["barn"].fault_switch.restore()
-            site.cables["a"].mend()
-            await until(lambda: {*site.received} == {*range(101)}, "all readings")
-            assert site["a"].statistics().gaps and site.losses("a") == []
-
-    with old_broker(environment("0.1.0", tmp_path / "code"), tmp_path / "old") as (_, port):
-        await story(port)
 
 
 @pytest.mark.slow

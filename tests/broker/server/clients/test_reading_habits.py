@@ -54,7 +54,7 @@ async def test_each_message_of_a_turn_is_read(tmp_path, transport, qos):
             context.check_hostname = False
             reader.client.tls_set_context(context)
         for topic in TOPICS:
-            node.ingress.client_publish(topic, b"on", qos, retained=True)
+            node.client_publish(topic, b"on", qos, retained=True)
         # In a thread, since paho waits for the TLS and WebSocket handshakes.
         await asyncio.to_thread(
             reader.client.connect, "127.0.0.1", port.get(transport, node.broker.link_port)
@@ -62,7 +62,7 @@ async def test_each_message_of_a_turn_is_read(tmp_path, transport, qos):
         try:
             assert await reader.topics() == TOPICS  # retained, with the SUBACK
             for topic in TOPICS:
-                node.ingress.client_publish(topic, b"off", qos, retained=False)
+                node.client_publish(topic, b"off", qos, retained=False)
             node.request_flush()
             assert await reader.topics() == TOPICS
         finally:

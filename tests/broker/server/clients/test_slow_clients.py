@@ -285,7 +285,7 @@ async def test_exception_in_the_node_ends_only_its_connection() -> None:
     async with running() as node, client(node) as victim, client(node) as other:
         reported = []
         asyncio.get_running_loop().set_exception_handler(lambda _, seen: reported.append(seen))
-        node.ingress.client_publish = None
+        node.client_publish = None
         victim.send(publish("t", b"x"))
         assert await victim.closed() == []
         await other.quiet()

@@ -12,7 +12,7 @@ READINGS = [b"%d" % number for number in range(50)]
 
 
 def publish(node, topic, payload, qos, *, retained=True):
-    node.ingress.client_publish(topic, payload, qos, retained=retained)
+    node.client_publish(topic, payload, qos, retained=retained)
     node.request_flush()
 
 

@@ -195,7 +195,7 @@ async def says_online(node, board) -> None:
     """Let a board publish its state, as the only writer of the topic."""
     board.send(packets.encode_publish(WILL[0], b"online", retained=True))
     await board.quiet()
-    node.ingress.known_wills.published = lambda _, now=node.clock(): now
+    node.known_wills.published = lambda _, now=node.clock(): now
 
 
 @pytest.mark.parametrize("is_online", [False, True])
