@@ -16,8 +16,6 @@ from tests.agent.fleet.stop_signal.robots import GO, STOP, order
 from tests.agent.optional.hall.commands.robots import curve_settings
 
 NAMES = "r1", "r2", "r3"
-SEEDS = [pytest.param(seed, marks=[pytest.mark.long] * (seed >= 10)) for seed in range(30)]
-"""Each takes about five seconds, so most are left to `make test-long`."""
 STEPS = 14
 SETTLE_S = 8
 CLOCK_ERRORS_MS = 0, 3_600_000, -3_600_000
@@ -118,28 +116,46 @@ class Trial:
             await order(fleet.device(name), STOP if action == "stop" else GO)
 
 
-@pytest.mark.slow
-@pytest.mark.virtual_time
-@pytest.mark.parametrize("seed", SEEDS)
-async def test_robots_move_exactly_while_they_may(seed, tmp_path, monkeypatch):
-    choices, clock_error_ms = random.Random(seed), [0]
+@pytest.fixture
+async def trial(tmp_path, monkeypatch):
+    clock_error_ms = [0]
     monkeypatch.setattr(publishing, "wall_ms", lambda: int(time.time() * 1e3) + clock_error_ms[0])
-    clocks = choices.sample(CLOCK_ERRORS_MS, 2)
     (tmp_path / "rover.toml").touch()
     async with LocalFleet() as fleet:
         trial = Trial(fleet, clock_error_ms)
         for name in NAMES:
             await trial.add(name, tmp_path)
         await trial.step("split", "r1")  # a healthy swarm that nobody has stopped keeps moving
-        for _ in range(STEPS):
-            (action,) = choices.choices(["stop", "go", "split", "power", "sensor"], [3, 4, 3, 3, 1])
-            await trial.step(action, choices.choice(NAMES), choices.choice(clocks))
+        yield trial
 
-        for name in sorted({*NAMES} - trial.judge.running):
-            await trial.step("power", name)
-        for name in sorted({*NAMES} - trial.judge.seeing):
-            await trial.step("sensor", name)
-        if trial.judge.apart:
-            await trial.step("split", "r1")
-        await trial.step("go", choices.choice(NAMES), choices.choice(clocks))
-        assert trial.judge.may_move() == {*NAMES}
+
+@pytest.mark.slow
+@pytest.mark.virtual_time
+async def test_go_with_a_fast_clock_leaves_the_stop_beyond_a_split_in_force(trial):
+    """Few seeds draw this story."""
+    await trial.step("stop", "r2", max(CLOCK_ERRORS_MS))
+    await trial.step("go", "r2", max(CLOCK_ERRORS_MS))
+    await trial.step("stop", "r1")
+    await trial.step("split", "r1")
+    await trial.step("go", "r1")
+    assert trial.judge.may_move() == {*NAMES}
+
+
+@pytest.mark.slow
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("seed", range(30))
+async def test_robots_move_exactly_while_they_may(trial, seed):
+    choices = random.Random(seed)
+    clocks = choices.sample(CLOCK_ERRORS_MS, 2)
+    for _ in range(STEPS):
+        (action,) = choices.choices(["stop", "go", "split", "power", "sensor"], [3, 4, 3, 3, 1])
+        await trial.step(action, choices.choice(NAMES), choices.choice(clocks))
+
+    for name in sorted({*NAMES} - trial.judge.running):
+        await trial.step("power", name)
+    for name in sorted({*NAMES} - trial.judge.seeing):
+        await trial.step("sensor", name)
+    if trial.judge.apart:
+        await trial.step("split", "r1")
+    await trial.step("go", choices.choice(NAMES), choices.choice(clocks))
+    assert trial.judge.may_move() == {*NAMES}
