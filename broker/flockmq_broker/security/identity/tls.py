@@ -20,8 +20,11 @@ NOT_ADMITTED_HINT: Final = "its log says why; is this device's certificate revok
 """The hint for errors in which a broker refuses a device after the handshake."""
 _TIMED_OUT: Final = "the TLS handshake timed out"
 _DISCONNECTED: Final = "it disconnected during the TLS handshake"
-UNFINISHED_HANDSHAKES: Final = frozenset({_TIMED_OUT, _DISCONNECTED})
-"""Explanations of handshakes that ended before a certificate was refused, as when a device restarts."""
+_DISTRUSTED: Final = (
+    "it does not trust this device's certificate, like a browser without the fleet's authority"
+)
+UNFINISHED_HANDSHAKES: Final = frozenset({_TIMED_OUT, _DISCONNECTED, _DISTRUSTED})
+"""Explanations of handshakes that ended before this device refused a certificate, as when another one restarts."""
 _NO_TLS: Final = "it does not use TLS"
 _NONE_SENT: Final = "it sent no certificate"
 WITHOUT_CERTIFICATE: Final = (_NO_TLS, _NONE_SENT)
@@ -43,6 +46,7 @@ _REASONS: Final = {
     "CERTIFICATE_REQUIRED": "it requires a certificate, and this device sent none",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": _NONE_SENT,
     "UNKNOWN_CA": _OWN_AUTHORITY_UNKNOWN,
+    "ALERT_CERTIFICATE_UNKNOWN": _DISTRUSTED,
     "MISMATCH,_CERTIFICATE": "its certificate is for another name or address",
     "CERTIFICATE_VERIFY_FAILED": _OTHER_AUTHORITY,
     "WRONG_VERSION_NUMBER": f"{_NO_TLS}; {PORTS_MIXED_UP_HINT}",

@@ -78,6 +78,7 @@ def test_password_over_https(in_browser, https_config):
         async with Device(https_config) as device:
             await page.goto(f"https://127.0.0.1:{port_of(device)}")
             await check_dashboard(page, device)
+            assert not device.report()["problems"], "a browser's distrust is no fault of a device"
 
     in_browser(story, http_credentials=ANNA, ignore_https_errors=True)
 
