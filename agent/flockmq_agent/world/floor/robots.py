@@ -14,10 +14,11 @@ from flockmq_agent.world.floor.cautious import detected_ns, detected_place, pred
 from flockmq_agent.world.floor.observing import POSE_REPORT
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
     from flockmq_agent.world.floor.cautious import CautiousObject
     from flockmq_agent.world.floor.fusion import ObservedTrack
-    from flockmq_agent.world.floor.index import Trail
-    from flockmq_agent.world.floor.view import Floor
+    from flockmq_agent.world.floor.index import Patch, Trail
 
 BEYOND_EDGE_M: Final = 0.25
 """How far outside a robot's footprint a detection of it may be: twice the combined error of a pose and a sensor."""
@@ -45,14 +46,16 @@ class Robot(NamedTuple):
 
 
 class Robots:
-    """The robots with a body on one floor."""
+    """The robots with a body on one floor, given its `pose_patches` and `patch_of`."""
 
-    def __init__(self, floor: Floor) -> None:
-        self._floor = floor
+    def __init__(
+        self, pose_patches: Iterable[Patch], patch_of: Callable[[str, str], Patch | None]
+    ) -> None:
+        self._patch_of = patch_of
         self._seen: dict[tuple[str, str, str], ObservedTrack | None] = {}
         """The result of `_detected_by` for each track. A search asks once for each place of an object."""
         self._by_kind: dict[str, list[Robot]] = {}
-        for patch in floor.pose_patches:
+        for patch in pose_patches:
             for body in patch.observed_tracks.values():
                 if body.track.kind != "person":  # a detected person always counts
                     self._by_kind.setdefault(body.track.kind, []).append(Robot(body, patch.trail))
@@ -71,7 +74,7 @@ class Robots:
         return None if None in bodies else cautious.body or next(iter(bodies), None)
 
     def _detected_by(self, observed: ObservedTrack) -> ObservedTrack | None:
-        patch = self._floor.patch_of(observed.device, observed.sensor)
+        patch = self._patch_of(observed.device, observed.sensor)
         robots = self._by_kind.get(observed.track.kind)
         if patch is None or not robots or observed.obstacle:  # a report is no detection
             return None
