@@ -52,10 +52,12 @@ async def test_lost_person_holds_the_robot_and_then_it_resumes_its_own_pause(fol
     config.write_text("drive_alone = true\n" + config.read_text())  # the rest of its fleet is off
     async with flockmq.Device(config) as robot:
         speeds, orders = collect(robot, "robots/r1/speed"), collect(robot, "agv/do")
-        await scan(robot, "mast", 15, covers=[[1.8, -8], [8, -8], [8, 8], [1.8, 8]])
+        beyond = [[1.8, -8], [8, -8], [8, 8], [1.8, 8]]
+        await scan(robot, "mast", 15, covers=beyond)
         assert set(map(float, speeds)) == {0}
         assert not any(each.startswith(b"resume") for each in orders)
-        await scan(robot, "eye", 15)
+        # The curve requires each of the robot's observers.
+        await asyncio.gather(scan(robot, "mast", 15, covers=beyond), scan(robot, "eye", 15))
         assert float(speeds[-1]) == 1.5
         counters = [int(each.split()[1]) for each in orders if each.startswith(b"resume")]
         assert min(counters) > 6
