@@ -89,7 +89,7 @@ class RemoteSitePage:
             journal.add("device", "good", f"{self.name} is back")
         if not site.is_complete(now_ns):
             journal.seconds.append(second_of(now_ns // 1_000_000, (), ()))
-            journal.figures = {"rate": 0, "links": {}}
+            journal.figures = {"rate": 0, "problems": (), "links": {}}
             return
         world = site.snapshot()
         links = [

@@ -1,6 +1,6 @@
 // Panel of delivery backlogs on the serving device: consumers with waiting messages, and consumers that have lost some.
 
-import { bytes, count, h, moment, show, write, writeAll } from "./dom.js";
+import { bytes, count, fillTable, moment, write } from "./dom.js";
 import { Polled } from "./polled.js";
 
 const EVERY_MS = 5000;
@@ -8,7 +8,6 @@ const EVERY_MS = 5000;
 export class Backlogs extends Polled {
   constructor(section) {
     super(section, "backlogs", EVERY_MS);
-    this.rows = section.querySelector("tbody");
   }
 
   draw({ waiting, lost, size_bytes: size, bytes_max: most }) {
@@ -18,8 +17,7 @@ export class Backlogs extends Polled {
     ];
     this.section.hidden = !rows.length;
     write(this.about, size ? `The delivery log has ${bytes(size)} of ${bytes(most)}.` : "");
-    const cells = () => h("tr", {}, h("th", { scope: "row" }), h("td"), h("td"), h("td"));
-    show(this.rows, rows.keys(), (at) => at, cells, (row, at) => writeAll(row.cells, rows[at]));
+    fillTable(this.section, rows);
   }
 }
 

@@ -3,16 +3,15 @@
 const COLOURS = ["panel", "line", "strong", "text", "soft", "good", "bad", "note", "accent"];
 const calm = matchMedia("(prefers-reduced-motion: reduce)");
 
-/**
- * Draws on a canvas. `draw(context, width, height, colours, now)` returns true while an animation is running.
- */
+/** Base class of panels with a canvas. The subclass's `paint(now)` returns true while an animation is running. */
 export class Surface {
-  constructor(canvas, draw) {
-    this.canvas = canvas;
-    this.paint = draw;
-    this.context = canvas.getContext("2d");
+  constructor(section) {
+    this.section = section;
+    this.about = section.querySelector(".about");
+    this.canvas = section.querySelector("canvas");
+    this.context = this.canvas.getContext("2d");
     this.due = false;
-    new ResizeObserver(() => this.resize()).observe(canvas.parentElement);
+    new ResizeObserver(() => this.resize()).observe(this.canvas.parentElement);
     matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => {
       this.colours = null;
       this.draw();
@@ -21,7 +20,7 @@ export class Surface {
 
   resize() {
     const { clientWidth: width, clientHeight: height } = this.canvas.parentElement;
-    const scale = devicePixelRatio || 1;
+    const scale = devicePixelRatio;
     this.canvas.width = width * scale;
     this.canvas.height = height * scale;
     [this.width, this.height, this.scale] = [width, height, scale];
@@ -42,8 +41,43 @@ export class Surface {
       context.setTransform(this.scale, 0, 0, this.scale, 0, 0);
       context.clearRect(0, 0, this.width, this.height);
       context.lineCap = context.lineJoin = "round";
-      if (this.paint(context, this.width, this.height, this.colours, now) && !calm.matches) this.draw();
+      if (this.paint(now) && moves()) this.draw();
     });
+  }
+
+  /** Begin a path of lines, each of which is a list of pixels `[x, y]`. */
+  path(...lines) {
+    this.context.beginPath();
+    for (const line of lines) line.forEach((point, at) => (at ? this.context.lineTo(...point) : this.context.moveTo(...point)));
+    return this;
+  }
+
+  polygon(points) {
+    this.path(points).context.closePath();
+    return this;
+  }
+
+  disc(x, y, radius) {
+    this.path().context.arc(x, y, radius, 0, 2 * Math.PI);
+    return this;
+  }
+
+  /** Begin a path with a rectangle `[x, y, width, height]`. */
+  rectangle(box, radius = 0) {
+    this.path().context.roundRect(...box, radius);
+    return this;
+  }
+
+  fill(colour, alpha = 1) {
+    Object.assign(this.context, { fillStyle: colour, globalAlpha: alpha }).fill();
+    return this;
+  }
+
+  stroke(colour, width, alpha = 1, dash = []) {
+    this.context.setLineDash(dash);
+    Object.assign(this.context, { strokeStyle: colour, lineWidth: width, globalAlpha: alpha }).stroke();
+    this.context.setLineDash([]);
+    return this;
   }
 
   /** Return the width of text. */
@@ -53,17 +87,11 @@ export class Surface {
   }
 
   /** Write text with a halo, so that it stays readable over lines. */
-  write(text, x, y, { size = 12, weight = 400, colour = this.colours.text, align = "center", halo = true } = {}) {
+  write(text, x, y, { size = 12, weight = 400, colour = this.colours.text, align = "center", halo = true, alpha = 1 } = {}) {
     const { context } = this;
     context.font = `${weight} ${size}px ${this.font}`;
-    context.textAlign = align;
-    context.textBaseline = "middle";
-    if (halo) {
-      context.strokeStyle = this.colours.panel;
-      context.lineWidth = 4;
-      context.strokeText(text, x, y);
-    }
-    context.fillStyle = colour;
+    Object.assign(context, { textAlign: align, textBaseline: "middle", globalAlpha: alpha, fillStyle: colour, strokeStyle: this.colours.panel, lineWidth: 4 });
+    if (halo) context.strokeText(text, x, y);
     context.fillText(text, x, y);
   }
 }

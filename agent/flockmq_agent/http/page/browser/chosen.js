@@ -2,13 +2,11 @@
 
 import { writeAge } from "./ages.js";
 import { h, show, write } from "./dom.js";
-import { ask } from "./feed.js";
-import { CHARTS, small } from "./history.js";
+import { SmallCharts } from "./history.js";
 import { Polled } from "./polled.js";
 import { dated, glanceOf, nameOf } from "./readings.js";
 
 const EVERY_MS = 2000;
-const CHARTS_MS = 60_000; // a new point comes each minute
 const MOST = 24; // the server's limit per query (CHOSEN_MAX)
 const KEY = `flockmq readings ${new URLSearchParams(location.search).get("site") ?? ""}`;
 
@@ -19,7 +17,7 @@ export class Chosen extends Polled {
     this.onOpen = onOpen;
     this.known = new Map(); // see `dated`
     this.records = false;
-    this.charted = 0;
+    this.charts = new SmallCharts((path) => this.list.known.get(path)?.querySelector("i"));
     try {
       this.paths = JSON.parse(localStorage.getItem(KEY)).filter((path) => typeof path === "string").slice(-MOST);
     } catch {
@@ -43,13 +41,12 @@ export class Chosen extends Polled {
     } catch {
       // without storage, the selection lasts until the page is closed
     }
-    this.charted = 0;
     this.refresh();
   }
 
-  async refresh() {
+  refresh() {
     this.section.hidden = !this.paths.length;
-    if (this.paths.length) await super.refresh();
+    return super.refresh(!this.section.hidden);
   }
 
   async draw({ rows, units }, askedAt) {
@@ -60,10 +57,7 @@ export class Chosen extends Polled {
       write(item.querySelector("b"), glanceOf(path, now, unit));
       writeAge(item.querySelector("small"), at, now == null ? "not seen yet" : "");
     });
-    if (!this.records || Date.now() - this.charted < CHARTS_MS) return;
-    this.charted = Date.now();
-    const found = await ask("history", { paths: this.paths, ...CHARTS });
-    for (const path of this.paths) this.list.known.get(path)?.querySelector("i").replaceChildren(small(found[path] ?? [], CHARTS.minutes));
+    if (this.records) await this.charts.draw(this.paths);
   }
 
   make(path) {

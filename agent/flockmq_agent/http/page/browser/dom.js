@@ -40,9 +40,9 @@ export const prose = (text) => text.split(/`([^`]+)`/).map((part, at) => (at % 2
 /** Like `write`, for a device's message. */
 export const writeProse = (element, text) => fill(element, ...prose(text).filter(Boolean));
 
-/** Write `texts` into consecutive `elements`, beginning with the one at index `first`. `put` may be `writeProse`. */
-export function writeAll(elements, texts, first = 0, put = write) {
-  for (const [at, text] of texts.entries()) put(elements[first + at], text);
+/** Write `texts` into consecutive `elements`, beginning with the one at index `first`. */
+export function writeAll(elements, texts, first = 0) {
+  for (const [at, text] of texts.entries()) write(elements[first + at], text);
 }
 
 /**
@@ -72,6 +72,11 @@ export function show(parent, items, key, make, update) {
   }
 }
 
+/** Make the distinct `names` the options of a menu, in order. */
+export function showOptions(select, names, textOf = (name) => name) {
+  show(select, [...new Set(names)].sort(byName), (name) => name, (name) => h("option", { value: name, text: textOf(name) }));
+}
+
 /**
  * Patch an element's children in place, changing only texts and attributes where possible. This preserves focus,
  * selection and scroll position. A button is replaced when its text changes, because its handler then changes too.
@@ -84,9 +89,8 @@ export function fill(element, ...children) {
     if (!now) element.append(next);
     else if (now === next) return;
     else if (now.nodeName !== next.nodeName || (now.nodeName === "BUTTON" && now.textContent !== next.textContent)) now.replaceWith(next);
-    else if (now.nodeType === Node.TEXT_NODE) {
-      if (now.data !== next.data) now.data = next.data;
-    } else {
+    else if (now.nodeType === Node.TEXT_NODE) write(now, next.data);
+    else {
       for (const { name } of [...now.attributes]) if (!next.hasAttribute(name)) now.removeAttribute(name);
       for (const { name, value } of next.attributes) if (now.getAttribute(name) !== value) now.setAttribute(name, value);
       fill(now, ...next.childNodes);
@@ -95,13 +99,22 @@ export function fill(element, ...children) {
   while (element.childNodes.length > wanted.length) element.lastChild.remove();
 }
 
+/** Fill the table in `section`. A row is a list of cells, its heading first; a cell is a text or a list of children. */
+export function fillTable(section, rows) {
+  const cell = (content, at) => h(at ? "td" : "th", { scope: !at && "row" }, ...[content].flat());
+  fill(section.querySelector("tbody"), ...rows.map((cells) => h("tr", {}, ...cells.map(cell))));
+}
+
+/** Return an entry of a description list. */
+export const term = (name, ...content) => h("div", {}, h("dt", { text: name }), h("dd", {}, ...content));
+
 /** Return "1 device" or "5 devices". */
 export const count = (number, one, several = `${one}s`) => `${whole(number)} ${number === 1 ? one : several}`;
 
 // Numbers and times are formatted in the browser's locale.
 const NUMBER = new Intl.NumberFormat();
 const VALUE = new Intl.NumberFormat(undefined, { maximumSignificantDigits: 17 });
-const POINT = new Intl.NumberFormat().formatToParts(0.5).find(({ type }) => type === "decimal").value;
+const POINT = NUMBER.formatToParts(0.5).find(({ type }) => type === "decimal").value;
 const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "medium" });
 const DAY = new Intl.DateTimeFormat(undefined, { day: "numeric", month: "short" });
 const fixed = (number, digits) => number.toFixed(digits).replace(".", POINT); // Intl takes ten times as long
@@ -124,6 +137,9 @@ export function moment(ms) {
 }
 
 export const whole = (number) => (number < 1000 ? String(Math.round(number)) : NUMBER.format(Math.round(number))); // Intl takes ten times as long
+
+/** Return the end of a summary that says how many items the device has left out, if any. */
+export const leftOut = (number) => (number ? `; ${whole(number)} more are not shown` : "");
 
 /** Return a duration in milliseconds with its unit, short enough for a table. */
 export function duration(ms) {

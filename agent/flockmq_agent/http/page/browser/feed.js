@@ -92,7 +92,7 @@ export function follow({ onEnter, onFrame, onState }) {
   function pause() {
     if (!document.hidden) return;
     close();
-    onState("wait", "Paused");
+    onState("wait");
   }
 
   function close() {

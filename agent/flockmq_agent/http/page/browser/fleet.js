@@ -110,6 +110,11 @@ export class Fleet {
     return this.objects.size + this.obstacles.size + this.more.objects + this.more.obstacles;
   }
 
+  /** Return the names of the devices that are in a state. */
+  inState(state) {
+    return those(this.states, state);
+  }
+
   /** Return whether a device is meant to run: it was neither stopped nor removed. */
   isExpected(name) {
     return (this.states.get(name) ?? "stopped") !== "stopped";
@@ -121,10 +126,13 @@ export class Fleet {
     return commands.map(({ topic, value, why, age }) => ({ topic, why, age, text: briefly(value) }));
   }
 
+  problemsOf(name) {
+    return this.figures.problems.filter(({ device }) => (device || this.reader.device) === name);
+  }
+
   /** Return what is wrong with the agents of a device, such as "the agent has crashed". */
   agentFailures(name) {
-    const problems = this.figures.problems.filter(({ kind, level, device }) => kind === "agent" && level !== "note" && (device || this.reader.device) === name);
-    return problems.map(({ what }) => what);
+    return this.problemsOf(name).filter(({ kind, level }) => kind === "agent" && level !== "note").map(({ what }) => what);
   }
 
   /** Return why the robot of a device that is up does not drive, as `{text, why, isBad, lacksPermit}`; otherwise null. */
@@ -140,13 +148,12 @@ export class Fleet {
   /** Return whether the devices agree, as `{level, text}`; null if there are none to compare. */
   agreed() {
     if (this.isAlone || this.reader.other) return null;
-    const those = (section, state) => [...section].filter(([, each]) => each === state).map(([name]) => name).sort(byName);
     const [agree, differ, untold] = ["agrees", "differs", "untold"].map((state) => those(this.agreement, state));
-    const lost = those(this.states, "lost").length;
+    const lost = this.inState("lost").length;
     const compared = this.agreement.size - untold.length;
     const rest = [lost && `${lost} out of reach`, untold.length && `${untold.length} not compared`];
     const say = (level, text) => ({ level, text: [text, ...rest].filter(Boolean).join("; ") });
-    if (differ.length) return say("bad", `${names(differ, 3)} ${differ.length > 1 ? "disagree" : "disagrees"} with ${this.reader.device}`);
+    if (differ.length) return say("bad", `${names(differ.sort(byName), 3)} ${differ.length > 1 ? "disagree" : "disagrees"} with ${this.reader.device}`);
     if (!compared) return say("note", "no device to compare with");
     if (agree.length < compared) return say("note", `comparing: ${agree.length + 1} of ${compared + 1} devices agree`);
     return rest.some(Boolean) ? say("note", `${compared + 1} devices agree`) : say("good", `all ${compared + 1} devices agree`);
@@ -210,13 +217,13 @@ export class Fleet {
     const { other } = this.reader;
     if (this.silent != null) return { level: "bad", title: `${other} is lost`, text: this.silence(devices.length) };
     if (other && !devices.length) return { level: "note", title: `Waiting for ${other}`, text: "Its state arrives within a few seconds." };
-    const [worst, ...others] = byDevices(this.figures.problems ?? [], sameProblem).map(inWords);
+    const [worst, ...others] = byDevices(this.figures.problems, sameProblem).map(inWords);
     if (worst) return { ...worst, others };
     const held = devices.filter((device) => device.held).map(({ name, held: { text, why } }) => ({ device: name, what: text, why, level: "note" }));
     const [first, ...rest] = byDevices(held, sameProblem).map(inWords);
     if (first) return { ...first, others: rest };
-    const up = devices.filter((device) => device.state === "up").length;
-    const expected = devices.filter((device) => device.state !== "stopped").length;
+    const up = this.inState("up").length;
+    const expected = devices.length - this.inState("stopped").length;
     const waiting = this.rollouts().find(({ devices: all }) => all.some(({ step }) => step === "waits"));
     const title = "All is well";
     if (waiting) {
@@ -246,6 +253,7 @@ function inWords({ kind, device, devices, what, level = "bad", why, do: remedy, 
   return { level: level === "note" ? "note" : "bad", title: device ? names(devices) + separator + what : capital(what), text: sentences.join(" ") };
 }
 
+const those = (section, state) => [...section.keys()].filter((name) => section.get(name) === state);
 const briefly = (value) => (typeof value === "number" ? rounded(value, Math.max(Math.abs(value), 1)) : value);
 const capital = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}`;
 const pair = (a, b) => (a < b ? `${a} ${b}` : `${b} ${a}`);

@@ -5,11 +5,11 @@ import { ask } from "./feed.js";
 
 const SPANS = [[60, "Hour"], [1440, "Day"], [10080, "Week"], [43200, "Month"]];
 const POINTS = 240;
-const EVERY_MS = 60_000;
-export const CHARTS = { minutes: 1440, points: 24 }; // range and resolution of the small charts
+const EVERY_MS = 60_000; // a new point comes each minute
+const CHARTS = { minutes: 1440, points: 24 }; // range and resolution of the small charts
 
 /** Return a chart of points `[minutes ago, minimum, mean, maximum]`. */
-export function draw(points, minutes) {
+function draw(points, minutes) {
   const [width, height] = [reach(points, minutes), 100];
   const chart = svg("svg", { viewBox: `0 0 ${width} ${height}`, preserveAspectRatio: "none", role: "img", "aria-label": scale(points) || "nothing recorded yet" });
   const [low, high] = range(points);
@@ -27,8 +27,22 @@ export function draw(points, minutes) {
   return chart;
 }
 
-/** Return a chart for a row, with its scale beside it. */
-export const small = (points, minutes) => h("span", { class: "small" }, draw(points, minutes), h("span", { text: scale(points) }));
+/** The charts of a panel's rows, each with its scale beside it. `placeOf(path)` returns the element for a value's chart. */
+export class SmallCharts {
+  constructor(placeOf) {
+    this.placeOf = placeOf;
+  }
+
+  async draw(paths) {
+    if (!paths.length || (this.drawn === String(paths) && Date.now() - this.drawnAt < EVERY_MS)) return;
+    [this.drawn, this.drawnAt] = [String(paths), Date.now()];
+    const found = await ask("history", { paths, ...CHARTS });
+    for (const path of paths) {
+      const points = found[path] ?? [];
+      this.placeOf(path)?.replaceChildren(h("span", { class: "small" }, draw(points, CHARTS.minutes), h("span", { text: scale(points) })));
+    }
+  }
+}
 
 /** Return the ends of a chart's scale in words; empty if it has no points. */
 function scale(points) {
@@ -66,9 +80,8 @@ export class History {
     this.said = h("p", { class: "soft", role: "status" });
     this.ends = [h("span"), h("span")];
     this.scale = [h("span"), h("span"), h("span")]; // beside the chart, from the top
-    const buttons = SPANS.map(([minutes, text]) => h("button", { class: "small", text, onclick: () => this.load(minutes) }));
-    this.buttons = buttons;
-    this.element = h("figure", {}, h("div", { class: "buttons", role: "group", "aria-label": "Time" }, ...buttons), h("div", { class: "scaled" }, this.chart, h("p", { class: "scale soft", "aria-hidden": "true" }, ...this.scale)), h("p", { class: "ends soft" }, ...this.ends), this.said);
+    this.buttons = SPANS.map(([minutes, text]) => h("button", { class: "small", text, onclick: () => this.load(minutes) }));
+    this.element = h("figure", {}, h("div", { class: "buttons", role: "group", "aria-label": "Time" }, ...this.buttons), h("div", { class: "scaled" }, this.chart, h("p", { class: "scale soft", "aria-hidden": "true" }, ...this.scale)), h("p", { class: "ends soft" }, ...this.ends), this.said);
     this.chart.addEventListener("pointermove", ({ offsetX }) => this.point(reach(this.points, this.minutes) * (1 - offsetX / this.chart.clientWidth)));
     this.chart.addEventListener("pointerleave", () => this.choose(null));
     this.chart.addEventListener("keydown", ({ key }) => {
@@ -91,7 +104,7 @@ export class History {
       return;
     }
     this.chart.replaceChildren(draw(this.points, minutes));
-    const [low, high] = this.points.length ? range(this.points) : [0, 0];
+    const [low, high] = range(this.points);
     const marks = !this.points.length ? ["", "", ""] : low === high ? ["", this.text(low), ""] : [high, (low + high) / 2, low].map((mark) => this.text(mark));
     writeAll(this.scale, marks);
     const now = Date.now();

@@ -10,10 +10,7 @@ export class Inputs extends Polled {
   constructor(section) {
     super(section, "value", EVERY_MS);
     this.list = section.querySelector("div");
-    new IntersectionObserver((changes) => {
-      this.isSeen = changes.at(-1).isIntersecting;
-      this.refresh();
-    }).observe(section);
+    this.pollOnlyInView();
   }
 
   question() {
@@ -24,10 +21,6 @@ export class Inputs extends Polled {
     this.fleet = fleet;
     this.device = fleet.reader.device;
     this.section.hidden = !fleet.devices().some(({ name, models, decision }) => name === this.device && (models.length || decision != null));
-  }
-
-  async refresh() {
-    if (this.isSeen) await super.refresh();
   }
 
   draw(message, askedAt) {

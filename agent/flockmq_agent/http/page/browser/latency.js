@@ -11,12 +11,9 @@ const LINES = [
 ];
 const [LEFT, BOTTOM, TOP] = [52, 20, 8];
 
-export class Latency {
+export class Latency extends Surface {
   constructor(section) {
-    this.section = section;
-    this.canvas = section.querySelector("canvas");
-    this.about = section.querySelector(".about");
-    this.surface = new Surface(this.canvas, (...drawing) => this.draw(...drawing));
+    super(section);
     this.seconds = [];
     this.over = null;
     this.values = LINES.map(({ name, style, colour }) => {
@@ -37,13 +34,13 @@ export class Latency {
     this.describe();
     const words = LINES.map(({ name }, at) => `${name}: ${this.values[at].textContent}`);
     this.canvas.setAttribute("aria-label", `Latencies now. ${words.join(". ")}.`);
-    this.surface.draw();
+    this.draw();
   }
 
   point(x) {
     this.over = x;
     this.describe();
-    this.surface.draw();
+    this.draw();
   }
 
   /** Write the current values, or those of the second under the pointer, into the legend. */
@@ -54,12 +51,13 @@ export class Latency {
 
   chosen() {
     if (this.over == null || !this.seconds.length) return null;
-    const part = (this.over - LEFT) / (this.surface.width - LEFT);
+    const part = (this.over - LEFT) / (this.width - LEFT);
     const wanted = this.seconds.at(-1)[0] - this.span * 1000 * (1 - part);
     return this.seconds.reduce((a, b) => (Math.abs(b[0] - wanted) < Math.abs(a[0] - wanted) ? b : a));
   }
 
-  draw(context, width, height, colours) {
+  paint() {
+    const { width, height, colours } = this;
     const end = this.seconds.at(-1)?.[0] ?? 0;
     const span = (this.span ?? 15) * 1000;
     const shown = this.seconds.filter(([at]) => at > end - span);
@@ -69,50 +67,27 @@ export class Latency {
       LEFT + (width - LEFT) * (1 - (end - at) / span),
       TOP + (height - TOP - BOTTOM) * (1 - Math.min(ms / most, 1.02)),
     ];
-    context.lineWidth = 1;
-    context.strokeStyle = colours.line;
     for (const part of [0, 0.5, 1]) {
       const [, y] = place(end, most * part);
-      context.beginPath();
-      context.moveTo(LEFT, y);
-      context.lineTo(width, y);
-      context.stroke();
+      this.path([[LEFT, y], [width, y]]).stroke(colours.line, 1);
       const text = part ? duration(most * part).replace(".0 ", " ") : "0";
-      this.surface.write(text, LEFT - 8, y, { size: 11, align: "right", colour: colours.soft, halo: false });
+      this.write(text, LEFT - 8, y, { size: 11, align: "right", colour: colours.soft, halo: false });
     }
     for (const seconds of this.labels ?? []) {
       const text = seconds % 60 ? `${seconds} s ago` : `${seconds / 60} min ago`;
-      this.surface.write(text, place(end - seconds * 1000, 0)[0], height - 7, { size: 11, colour: colours.soft, halo: false });
+      this.write(text, place(end - seconds * 1000, 0)[0], height - 7, { size: 11, colour: colours.soft, halo: false });
     }
-    for (const line of LINES) this.drawLine(context, shown, line, place, colours);
+    for (const line of LINES) this.drawLine(shown, line, place);
     const chosen = this.chosen();
     if (!chosen) return;
     const [x] = place(chosen[0], 0);
-    context.strokeStyle = colours.soft;
-    context.lineWidth = 1;
-    context.beginPath();
-    context.moveTo(x, TOP);
-    context.lineTo(x, height - BOTTOM);
-    context.stroke();
+    this.path([[x, TOP], [x, height - BOTTOM]]).stroke(colours.soft, 1);
   }
 
-  drawLine(context, seconds, { at, dash, colour }, place, colours) {
-    const points = seconds.filter((second) => second[at] != null);
-    if (!points.length) return;
-    context.beginPath();
-    for (const second of points) context.lineTo(...place(second[0], second[at]));
-    if (dash) {
-      context.setLineDash(dash);
-      context.strokeStyle = colours[colour];
-      context.lineWidth = 1.75;
-      context.stroke();
-      context.setLineDash([]);
-      return;
-    }
-    for (const second of points.toReversed()) context.lineTo(...place(second[0], second[1])); // back along the medians
-    context.globalAlpha = 0.18;
-    context.fillStyle = colours[colour];
-    context.fill();
-    context.globalAlpha = 1;
+  drawLine(seconds, { at, dash, colour }, place) {
+    const known = seconds.filter((second) => second[at] != null);
+    const line = (column) => known.map((second) => place(second[0], second[column]));
+    if (dash) this.path(line(at)).stroke(this.colours[colour], 1.75, 1, dash);
+    else this.path([...line(at), ...line(1).reverse()]).fill(this.colours[colour], 0.18); // back along the medians
   }
 }

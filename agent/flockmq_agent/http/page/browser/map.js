@@ -1,7 +1,7 @@
 // The map's panel: the drawing above its floor plan, and beside it the same in words.
 
 import { Surface, moves } from "./canvas.js";
-import { byName, count, fill, h, names, rounded, show, sign, tally, whole, write, writeAll, writeProse } from "./dom.js";
+import { byName, count, fill, h, leftOut, names, rounded, show, showOptions, sign, tally, whole, write, writeAll, writeProse } from "./dom.js";
 import { STATES } from "./fleet.js";
 import { Floor, deviceOf, zoneWords } from "./floor.js";
 import { resultOf } from "./panels.js";
@@ -12,17 +12,15 @@ const REACH = 24; // pixels from a mark within which a click or a finger means i
 const KINDS_LISTED = 50;
 const SETTLED_MS = 250; // with reduced motion, the map is drawn for a time at which all gliding has ended
 
-export class FloorMap {
+export class FloorMap extends Surface {
   constructor(section, onDevice) {
-    this.section = section;
+    super(section);
     this.onDevice = onDevice;
     this.part = (name) => section.querySelector(`.${name}`);
-    this.canvas = section.querySelector("canvas");
     this.frames = section.querySelector("select");
-    this.surface = new Surface(this.canvas, () => this.draw());
     this.viewport = new Viewport(this.canvas, () => {
       this.part("follow").value = this.viewport.followed;
-      this.surface.draw();
+      this.draw();
     });
     this.part("follow").addEventListener("change", ({ target }) => this.viewport.follow(target.value));
     for (const button of section.querySelectorAll(".steer button")) button.addEventListener("click", () => this.viewport.press(button.value));
@@ -38,7 +36,7 @@ export class FloorMap {
     });
     new IntersectionObserver((changes) => {
       this.isInView = changes.at(-1).isIntersecting;
-      this.surface.draw();
+      this.draw();
     }).observe(this.canvas);
   }
 
@@ -47,7 +45,7 @@ export class FloorMap {
     this.image?.remove();
     this.plan = plan;
     this.floor = null;
-    this.image = plan && h("img", { src: "page/plan", alt: "", hidden: true, onload: () => this.surface.draw() });
+    this.image = plan && h("img", { src: "page/plan", alt: "", hidden: true, onload: () => this.draw() });
     if (plan) this.canvas.before(this.image);
   }
 
@@ -69,7 +67,7 @@ export class FloorMap {
     this.section.hidden = false;
     document.body.classList.add("mapped");
     const frame = frames.includes(wanted) ? wanted : frames[0];
-    show(this.frames, frames.sort(), (name) => name, (name) => h("option", { value: name, text: name }));
+    showOptions(this.frames, frames);
     if (this.frames.value !== frame) this.frames.value = frame; // an open menu must not lose its highlight
     this.frames.hidden = frames.length < 2;
     if (this.floor && this.floor.frame !== frame) this.viewport.set(null);
@@ -79,14 +77,14 @@ export class FloorMap {
     this.section.style.setProperty("--shape", ((right - left) / (top - bottom)).toFixed(1));
     this.offerRobots();
     this.describe();
-    this.surface.draw();
+    this.draw();
   }
 
   offerRobots() {
     const robots = [...this.floor.places.values()].filter(({ fixed }) => !fixed).map(({ name }) => name);
-    const all = [...new Set(["", this.viewport.followed, ...robots])].sort(byName);
-    show(this.part("follow"), all, (name) => name, (name) => h("option", { value: name, text: name ? `Follow ${name}` : "Follow: off" }));
-    this.part("follow").hidden = all.length < 2;
+    const menu = this.part("follow");
+    showOptions(menu, ["", this.viewport.followed, ...robots], (name) => (name ? `Follow ${name}` : "Follow: off"));
+    menu.hidden = menu.length < 2;
   }
 
   choose(id) {
@@ -94,7 +92,7 @@ export class FloorMap {
     const [x, y] = this.floor.objects.get(id)?.position ?? [];
     if (x != null && this.viewport.chosen && !this.targets.some(({ object }) => object === id)) this.viewport.set({ ...this.viewport.chosen, x, y });
     this.describe();
-    this.surface.draw();
+    this.draw();
   }
 
   targetAt({ offsetX, offsetY }) {
@@ -102,11 +100,11 @@ export class FloorMap {
     return this.targets.filter((target) => away(target) < REACH).sort((a, b) => away(a) - away(b))[0];
   }
 
-  draw() {
+  paint() {
     const { floor, image } = this;
     if (!floor || !this.isInView) return false;
     const now = Date.now() + (moves() ? 0 : SETTLED_MS);
-    const scene = new Scene(this.surface, floor, this.viewport, now, floor.objects.get(this.chosen));
+    const scene = new Scene(this, floor, this.viewport, now, floor.objects.get(this.chosen));
     scene.draw((device) => this.noteOn(device));
     this.targets = scene.targets;
     if (image) image.hidden = !floor.area || !image.naturalWidth;
@@ -135,11 +133,10 @@ export class FloorMap {
   describe() {
     const { floor, fleet } = this;
     const objects = [...floor.objects.values()];
-    const left = fleet.more.objects ? `; ${whole(fleet.more.objects)} more are not shown` : "";
     const seen = objects.length ? tally(objects.map(({ kind }) => kind)) : floor.observers.size ? "nothing in sight" : "no data";
     const solids = floor.hall.shelves.length ? `; ${count(floor.hall.shelves.length, "solid")}` : "";
-    const summary = `${seen}${left}${floor.isScanned ? `; ${count(floor.observers.size, "observer")}` : ""}${solids}`;
-    write(this.part("about"), summary);
+    const summary = `${seen}${leftOut(fleet.more.objects)}${floor.isScanned ? `; ${count(floor.observers.size, "observer")}` : ""}${solids}`;
+    write(this.about, summary);
     this.canvas.setAttribute("aria-label", `Map of ${floor.frame}: ${summary}`);
     const agreement = fleet.agreed();
     fill(this.part("agreed"), ...(agreement ? [sign(agreement.level), agreement.text] : []));
@@ -209,7 +206,8 @@ export class FloorMap {
     show(element.querySelector("ul"), all, (name) => name, make, (item, name) => {
       const { title, text, why = "", model = "", isBad, isHeld, isCurrent } = row(name);
       writeAll(item.children, [title, text]);
-      writeAll(item.children, [why, model], 2, writeProse);
+      writeProse(item.children[2], why);
+      writeProse(item.children[3], model);
       item.className = isBad ? "bad" : isHeld ? "held" : isCurrent ? "current" : "";
     });
   }

@@ -8,13 +8,13 @@ import { arrange } from "./layout.js";
 const GLIDE_MS = 500;
 const LABELS_MAX = 30; // with more devices, only those with a problem and the one under the pointer are labelled
 const TIMES_MAX = 14; // maximum number of links that show their round-trip time
+const DASHES = { up: [], down: [5, 6], unknown: [1, 5], stopped: [1, 5] };
+const COLOURS = { up: "good", lost: "bad", stopped: "soft", unheard: "note" };
 
 /** The drawing of the mesh. `onChoose(name)` is called when the user clicks a device. */
-export class Mesh {
+export class Mesh extends Surface {
   constructor(section, onChoose) {
-    this.canvas = section.querySelector("canvas");
-    this.about = section.querySelector(".about");
-    this.surface = new Surface(this.canvas, (...drawing) => this.draw(...drawing));
+    super(section);
     this.nodes = new Map();
     this.links = [];
     this.over = null;
@@ -52,7 +52,7 @@ export class Mesh {
       troubled.length ? `${troubled.slice(0, 10).join(", ")}.` : "",
       broken.length ? `Broken links: ${broken.slice(0, 10).join(", ")}.` : "",
     ].join(" "));
-    this.surface.draw();
+    this.draw();
   }
 
   point(event) {
@@ -60,7 +60,7 @@ export class Mesh {
     if (found === this.over) return;
     this.over = found;
     this.canvas.style.cursor = found ? "pointer" : "";
-    this.surface.draw();
+    this.draw();
   }
 
   near(x, y) {
@@ -72,38 +72,33 @@ export class Mesh {
     return best[1];
   }
 
-  draw(context, width, height, colours, now) {
+  paint(now) {
     const size = Math.max(4.5, Math.min(12, 13 - this.nodes.size / 10));
-    const isMoving = this.place(width, height, size, now);
-    this.shade(context, size, colours);
-    const nearby = (a, b) => !this.over || a === this.over || b === this.over;
-    for (const [a, b, state, rtt, dropped] of this.links) {
-      const [from, to] = [this.nodes.get(a), this.nodes.get(b)];
-      if (!from || !to) continue;
-      context.globalAlpha = nearby(a, b) ? 1 : 0.25;
-      context.beginPath();
-      context.moveTo(from.x, from.y);
-      context.lineTo(to.x, to.y);
-      context.setLineDash({ up: [], down: [5, 6], unknown: [1, 5], stopped: [1, 5] }[state]);
-      context.strokeStyle = state === "down" ? colours.bad : colours.strong;
-      context.lineWidth = state === "up" ? (this.nodes.size > LABELS_MAX ? 1 : 1.75) : 1.5;
-      context.stroke();
-      context.setLineDash([]);
-      const [x, y] = [(from.x + to.x) / 2, (from.y + to.y) / 2];
-      if (state === "down") cross(context, x, y, 4, colours);
-      else if (dropped) this.surface.write(`${duration(rtt)}, ${whole(dropped)} dropped`, x, y, { size: 11, colour: colours.bad });
-      else if (rtt != null && state === "up" && (this.links.length <= TIMES_MAX || (this.over && nearby(a, b)))) {
-        this.surface.write(duration(rtt), x, y, { size: 11, colour: colours.soft });
-      }
-    }
-    context.globalAlpha = 1;
-    for (const node of this.nodes.values()) this.drawDevice(context, node, size, colours);
-    this.drawNames(width, height, size, colours);
+    const isMoving = this.place(size, now);
+    this.shade(size);
+    for (const link of this.links) this.drawLink(link);
+    for (const node of this.nodes.values()) this.drawDevice(node, size);
+    this.drawNames(size);
     return isMoving;
   }
 
+  drawLink([a, b, state, rtt, dropped]) {
+    const { colours } = this;
+    const [from, to] = [this.nodes.get(a), this.nodes.get(b)];
+    if (!from || !to) return;
+    const isOver = a === this.over || b === this.over;
+    const alpha = this.over && !isOver ? 0.25 : 1;
+    const width = state === "up" ? (this.nodes.size > LABELS_MAX ? 1 : 1.75) : 1.5;
+    this.path([[from.x, from.y], [to.x, to.y]]).stroke(state === "down" ? colours.bad : colours.strong, width, alpha, DASHES[state]);
+    const [x, y] = [(from.x + to.x) / 2, (from.y + to.y) / 2];
+    if (state === "down") this.cross(x, y, 4, alpha);
+    else if (dropped) this.write(`${duration(rtt)}, ${whole(dropped)} dropped`, x, y, { size: 11, colour: colours.bad, alpha });
+    else if (rtt != null && state === "up" && (this.links.length <= TIMES_MAX || isOver)) this.write(duration(rtt), x, y, { size: 11, colour: colours.soft, alpha });
+  }
+
   /** Animate the devices towards their positions, and return whether they are still moving. */
-  place(width, height, size, now) {
+  place(size, now) {
+    const { width, height } = this;
     const [side, top] = [Math.min(70, width / 6), size + 16];
     let isMoving = false;
     for (const node of this.nodes.values()) {
@@ -119,78 +114,41 @@ export class Mesh {
   }
 
   /** Shade the part of the network that is out of reach. */
-  shade(context, size, colours) {
-    const lost = [...this.nodes.values()].filter(({ state }) => state === "lost");
-    if (!lost.length) return;
-    context.globalAlpha = 0.1;
-    context.strokeStyle = context.fillStyle = colours.bad;
-    context.lineWidth = size * 5;
-    context.beginPath();
-    for (const { x, y } of lost) {
-      context.moveTo(x, y);
-      context.lineTo(x + 0.1, y);
-    }
-    for (const [a, b, state] of this.links) {
-      if (state !== "unknown") continue;
-      context.moveTo(this.nodes.get(a).x, this.nodes.get(a).y);
-      context.lineTo(this.nodes.get(b).x, this.nodes.get(b).y);
-    }
-    context.stroke();
-    context.globalAlpha = 1;
+  shade(size) {
+    const dots = [...this.nodes.values()].filter(({ state }) => state === "lost").map(({ x, y }) => [[x, y], [x + 0.1, y]]);
+    if (!dots.length) return;
+    const links = this.links.filter(([, , state]) => state === "unknown").map(([a, b]) => [a, b].map((name) => [this.nodes.get(name).x, this.nodes.get(name).y]));
+    this.path(...dots, ...links).stroke(this.colours.bad, size * 5, 0.1);
   }
 
-  drawDevice(context, node, size, colours) {
-    const { name, state, x, y } = node;
-    const isOver = this.over === name;
-    const colour = { up: colours.good, lost: colours.bad, stopped: colours.soft, unheard: colours.note }[state];
-    context.beginPath();
-    context.arc(x, y, size, 0, 7);
-    context.fillStyle = state === "up" ? colour : colours.panel;
-    context.fill();
-    context.lineWidth = 2;
-    context.strokeStyle = colour;
-    context.setLineDash(state === "unheard" ? [3, 3] : []);
-    context.stroke();
-    context.setLineDash([]);
-    if (state === "lost") cross(context, x, y, size * 0.4, colours);
-    context.fillStyle = colour;
-    if (state === "stopped") context.fillRect(x - size * 0.35, y - size * 0.35, size * 0.7, size * 0.7);
-    if (name === this.self || isOver) {
-      context.beginPath();
-      context.arc(x, y, size + 4, 0, 7);
-      context.lineWidth = 1.5;
-      context.stroke();
-    }
+  drawDevice({ name, state, x, y }, size) {
+    const colour = this.colours[COLOURS[state]];
+    this.disc(x, y, size).fill(state === "up" ? colour : this.colours.panel).stroke(colour, 2, 1, state === "unheard" ? [3, 3] : []);
+    if (state === "lost") this.cross(x, y, size * 0.4);
+    if (state === "stopped") this.rectangle([x - size * 0.35, y - size * 0.35, size * 0.7, size * 0.7]).fill(colour);
+    if (name === this.self || name === this.over) this.disc(x, y, size + 4).stroke(colour, 1.5);
   }
 
   /** Write names above all dots and within the drawing. Those that would cover another name are left out. */
-  drawNames(width, height, size, colours) {
+  drawNames(size) {
+    const { width, height, colours } = this;
     const rank = ({ name, state }) => (name === this.over ? 0 : name === this.self ? 1 : state === "lost" ? 2 : 3);
     const taken = [];
     for (const node of [...this.nodes.values()].sort((a, b) => rank(a) - rank(b))) {
       if (this.nodes.size > LABELS_MAX && rank(node) === 3) break;
       const style = { size: 12.5, weight: rank(node) < 2 ? 600 : 500 };
-      const half = Math.min(this.surface.measure(node.name, style) / 2 + 3, width / 2);
+      const half = Math.min(this.measure(node.name, style) / 2 + 3, width / 2);
       const x = Math.min(Math.max(node.x, half), width - half);
       const y = Math.min(node.y + size + 13, height - 8);
       if (taken.some(([otherX, otherY, otherHalf]) => Math.abs(x - otherX) < half + otherHalf && Math.abs(y - otherY) < 14)) continue;
       taken.push([x, y, half]);
-      const colour = { up: colours.text, lost: colours.bad, stopped: colours.soft, unheard: colours.note }[node.state];
-      this.surface.write(node.name, x, y, { ...style, colour });
+      const colour = node.state === "up" ? colours.text : colours[COLOURS[node.state]];
+      this.write(node.name, x, y, { ...style, colour });
     }
   }
-}
 
-function cross(context, x, y, size, colours) {
-  context.beginPath();
-  context.moveTo(x - size, y - size);
-  context.lineTo(x + size, y + size);
-  context.moveTo(x + size, y - size);
-  context.lineTo(x - size, y + size);
-  context.strokeStyle = colours.panel;
-  context.lineWidth = 5;
-  context.stroke();
-  context.strokeStyle = colours.bad;
-  context.lineWidth = 2;
-  context.stroke();
+  cross(x, y, size, alpha = 1) {
+    this.path([[x - size, y - size], [x + size, y + size]], [[x + size, y - size], [x - size, y + size]]);
+    this.stroke(this.colours.panel, 5, alpha).stroke(this.colours.bad, 2, alpha);
+  }
 }

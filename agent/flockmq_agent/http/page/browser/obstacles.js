@@ -1,7 +1,7 @@
 // Draws the obstacles that are on no floor: by their own coordinates, or around each device by direction and distance.
 
 import { Surface, nice } from "./canvas.js";
-import { byName, count, tally, whole } from "./dom.js";
+import { byName, count, leftOut, tally, whole } from "./dom.js";
 
 const DEGREES = {
   north: 0, n: 0, ahead: 0, front: 0, centre: 0, center: 0, middle: 0, ne: 45, east: 90, e: 90, right: 90, se: 135,
@@ -10,11 +10,9 @@ const DEGREES = {
 const CELL = 64; // minimum cell size of a device, in pixels
 const LABEL = 20;
 
-export class Obstacles {
+export class Obstacles extends Surface {
   constructor(section) {
-    this.canvas = section.querySelector("canvas");
-    this.about = section.querySelector(".about");
-    this.surface = new Surface(this.canvas, (...drawing) => this.draw(...drawing));
+    super(section);
     this.around = [];
     this.known = new Set(); // devices that have seen an obstacle; they keep their cell
     this.placed = [];
@@ -52,34 +50,34 @@ export class Obstacles {
     this.metres = nice(Math.max(5, ...distances), [1, 1.5, 2, 3, 5, 7.5, 10]); // from each device to its outer circle
     const total = fleet.obstacles.size;
     const reach = distances.length && !this.placed.length ? ` within ${this.metres} m` : "";
-    const left = fleet.more.obstacles ? `; ${whole(fleet.more.obstacles)} more are not shown` : "";
-    this.about.textContent = total ? `${tally(kinds)}${reach}${left}` : "none in sight";
+    this.about.textContent = total ? `${tally(kinds)}${reach}${leftOut(fleet.more.obstacles)}` : "none in sight";
     const seen = this.around.map(([device, all]) => [device, all.length]).filter(([, number]) => number);
     this.canvas.setAttribute("aria-label", total
       ? `${count(total, "object")}: ${seen.slice(0, 20).map(([device, number]) => `${number} at ${device}`).join(", ")}`
       : "No objects");
-    this.surface.draw();
+    this.draw();
   }
 
-  draw(context, width, height, colours) {
+  paint() {
+    const { width, height, colours } = this;
     this.discs = [];
     const [maps, around] = [this.placed, this.around];
     if (!maps.length && !around.length) {
-      this.surface.write("Nothing is in the way.", width / 2, height / 2, { colour: colours.soft, size: 13, halo: false });
+      this.write("Nothing is in the way.", width / 2, height / 2, { colour: colours.soft, size: 13, halo: false });
       return;
     }
     const middle = !maps.length ? 0 : around.length ? width / 2 : width; // maps are on the left
     const room = (area) => Math.max(1, Math.floor(area / CELL) * Math.max(1, Math.floor(height / (CELL + LABEL))));
     const shown = maps.slice(0, room(middle));
-    grid(shown, [0, middle], height, (box, [frame, all]) => this.drawMap(context, box, frame, all, colours));
+    grid(shown, [0, middle], height, (box, [frame, all]) => this.drawMap(box, frame, all));
     const hidden = maps.length - shown.length;
-    if (hidden) this.surface.write(`${whole(hidden)} more maps`, middle - 4, height - 8, { align: "right", size: 11, colour: colours.soft });
-    if (around.length > room(width - middle)) this.drawMany(context, [middle, width - middle], height, colours);
-    else grid(around, [middle, width - middle], height, (box, [device, all]) => this.drawAround(context, box, device, all, colours));
+    if (hidden) this.write(`${whole(hidden)} more maps`, middle - 4, height - 8, { align: "right", size: 11, colour: colours.soft });
+    if (around.length > room(width - middle)) this.drawMany([middle, width - middle], height);
+    else grid(around, [middle, width - middle], height, (box, [device, all]) => this.drawAround(box, device, all));
   }
 
   /** Draw a disc for each device, sized by the number of its obstacles. */
-  drawMany(context, [left, width], height, colours) {
+  drawMany([left, width], height) {
     const total = this.around.length;
     const columns = Math.ceil(Math.sqrt((total * width) / height));
     const [cellWidth, cellHeight] = [width / columns, height / Math.ceil(total / columns)];
@@ -87,80 +85,51 @@ export class Obstacles {
     const most = Math.max(1, ...this.around.map(([, all]) => all.length));
     this.around.forEach(([name, all], at) => {
       const [x, y] = [left + (at % columns) * cellWidth + cellWidth / 2, Math.floor(at / columns) * cellHeight + cellHeight / 2];
-      context.beginPath();
-      context.arc(x, y, reach * 0.85, 0, 7);
-      context.strokeStyle = colours.line;
-      context.lineWidth = 1;
-      context.stroke();
-      context.beginPath();
-      context.arc(x, y, reach * 0.85 * Math.sqrt(all.length / most), 0, 7);
-      context.fillStyle = colours.accent;
-      context.fill();
+      this.disc(x, y, reach * 0.85).stroke(this.colours.line, 1);
+      this.disc(x, y, reach * 0.85 * Math.sqrt(all.length / most)).fill(this.colours.accent);
       this.discs.push([x, y, `${name}: ${count(all.length, "object")}`, reach]);
     });
   }
 
-  drawAround(context, [left, top, width, height], device, all, colours) {
+  drawAround([left, top, width, height], device, all) {
     const radius = Math.min(width / 2 - 5, (height - LABEL) / 2 - 5);
     const [x, y] = [left + width / 2, top + (height - LABEL) / 2 + 2];
-    context.lineWidth = 1;
-    context.strokeStyle = colours.line;
-    for (const part of [0.5, 1]) {
-      context.beginPath();
-      context.arc(x, y, radius * part, 0, 7);
-      context.stroke();
-    }
-    context.fillStyle = colours.strong;
-    context.beginPath();
-    context.arc(x, y, 3, 0, 7);
-    context.fill();
+    for (const part of [0.5, 1]) this.disc(x, y, radius * part).stroke(this.colours.line, 1);
+    this.disc(x, y, 3).fill(this.colours.strong);
     for (const { id, kind, approach, metres: away } of all) {
       const degrees = DEGREES[approach.toLowerCase()] ?? (hash(approach || id) % 8) * 45;
       const angle = ((degrees + (hash(id) % 9) - 4) / 180) * Math.PI;
       const distance = 7 + (radius - 12) * Math.min(1, away / this.metres);
-      this.mark(context, x + Math.sin(angle) * distance, y - Math.cos(angle) * distance, kind, colours);
+      this.mark(x + Math.sin(angle) * distance, y - Math.cos(angle) * distance, kind);
     }
-    this.surface.write(device, x, y + radius + 12, { size: 12, weight: 500 });
+    this.write(device, x, y + radius + 12, { weight: 500 });
   }
 
-  drawMap(context, [left, top, width, height], frame, all, colours) {
+  drawMap([left, top, width, height], frame, all) {
     const [xs, ys] = [all.map(({ x }) => x), all.map(({ y }) => y)];
     const [middleX, middleY] = [(Math.min(...xs) + Math.max(...xs)) / 2, (Math.min(...ys) + Math.max(...ys)) / 2];
     const span = Math.max(Math.max(...xs) - Math.min(...xs), Math.max(...ys) - Math.min(...ys), 4) * 1.2;
     const pixels = Math.min(width - 24, height - 36) / span;
     const step = nice(span / 4);
-    context.strokeStyle = colours.line;
-    context.lineWidth = 1;
-    context.beginPath();
+    const [across, down] = [left + width / 2, top + (height - 24) / 2]; // the pixel of the middle
+    const lines = [];
     for (let line = -3; line <= 3; line++) {
       const offset = line * step * pixels;
-      if (Math.abs(offset) < width / 2) lineTo(context, left + width / 2 + offset, top, left + width / 2 + offset, top + height - 24);
-      if (Math.abs(offset) < (height - 24) / 2) lineTo(context, left, top + (height - 24) / 2 + offset, left + width, top + (height - 24) / 2 + offset);
+      if (Math.abs(offset) < width / 2) lines.push([[across + offset, top], [across + offset, top + height - 24]]);
+      if (Math.abs(offset) < (height - 24) / 2) lines.push([[left, down + offset], [left + width, down + offset]]);
     }
-    context.stroke();
-    for (const { x, y, kind } of all) {
-      this.mark(context, left + width / 2 + (x - middleX) * pixels, top + (height - 24) / 2 - (y - middleY) * pixels, kind, colours);
-    }
-    this.surface.write(`${frame || "map"}, squares of ${step} m`, left + width / 2, top + height - 12, { size: 12 });
+    this.path(...lines).stroke(this.colours.line, 1);
+    for (const { x, y, kind } of all) this.mark(across + (x - middleX) * pixels, down - (y - middleY) * pixels, kind);
+    this.write(`${frame || "map"}, squares of ${step} m`, across, top + height - 12);
   }
 
   /** Draw one obstacle; its shape shows its kind. */
-  mark(context, x, y, kind, colours) {
+  mark(x, y, kind) {
     const shape = this.kinds.indexOf(kind) % 3;
-    context.beginPath();
-    if (shape === 0) context.arc(x, y, 3.5, 0, 7);
-    else if (shape === 1) context.rect(x - 3.2, y - 3.2, 6.4, 6.4);
-    else {
-      context.moveTo(x, y - 4.5);
-      context.lineTo(x + 4.3, y + 3.2);
-      context.lineTo(x - 4.3, y + 3.2);
-      context.closePath();
-    }
-    context.strokeStyle = colours.panel;
-    context.lineWidth = 2;
-    context.stroke();
-    context.fillStyle = [colours.accent, colours.note, colours.bad][shape];
-    context.fill();
+    if (shape === 0) this.disc(x, y, 3.5);
+    else if (shape === 1) this.rectangle([x - 3.2, y - 3.2, 6.4, 6.4]);
+    else this.polygon([[x, y - 4.5], [x + 4.3, y + 3.2], [x - 4.3, y + 3.2]]);
+    this.stroke(this.colours.panel, 2).fill(this.colours[["accent", "note", "bad"][shape]]);
   }
 }
 
@@ -176,11 +145,6 @@ function grid(items, [start, width], height, draw) {
     const left = start + (width - inRow * cellWidth) / 2 + (at % columns) * cellWidth;
     draw([left, row * cellHeight, cellWidth, cellHeight], item);
   });
-}
-
-function lineTo(context, fromX, fromY, toX, toY) {
-  context.moveTo(fromX, fromY);
-  context.lineTo(toX, toY);
 }
 
 function hash(text) {

@@ -1,6 +1,6 @@
 // The text panels: devices, models and events.
 
-import { byDevices, count, duration, fill, h, moment, names, prose, show, sign, whole, write, writeAll, writeProse } from "./dom.js";
+import { byDevices, count, duration, fill, h, moment, names, prose, show, sign, term, whole, write, writeAll, writeProse } from "./dom.js";
 import { STATES } from "./fleet.js";
 
 const ROWS_MAX = 250;
@@ -52,7 +52,7 @@ export class Devices {
 
   update(fleet) {
     const devices = fleet.devices();
-    const up = devices.filter(({ state }) => state === "up").length;
+    const up = fleet.inState("up").length;
     const left = devices.length - ROWS_MAX;
     const agreement = fleet.agreed();
     write(this.about, `${up} of ${devices.length} up${agreement ? `; ${agreement.text}` : ""}${left > 0 ? `; ${whole(left)} are not shown` : ""}`);
@@ -109,12 +109,12 @@ export class Models {
       bar.setAttribute("aria-label", Object.entries(STEPS).map(([step, [, words]]) => `${of(step).length} ${words}`).join(", "));
       const others = devices.filter(({ step }) => step !== "runs");
       const alike = byDevices(others, ({ state, running, reason }) => `${state} ${running} ${reason}`);
-      show(rest, alike.slice(0, 5), ({ device }) => device, () => h("li"), (item, { devices: those, state, running, reason, step }) => {
+      fill(rest, ...alike.slice(0, 5).map(({ devices: those, state, running, reason, step }) => {
         const still = running ? `still runs ${running}` : "";
         const what = step === "failed" ? [version, state, still].filter(Boolean).join(", ") : [still, `waiting for ${version}`].filter(Boolean).join(", ");
         const words = `${names(those)}: ${what}${reason ? `. ${reason}` : ""}`;
-        fill(item, sign(STEPS[step][0]), h("span", {}, ...prose(words)));
-      });
+        return h("li", {}, sign(STEPS[step][0]), h("span", {}, ...prose(words)));
+      }));
     });
   }
 
@@ -143,7 +143,7 @@ export class Events {
       const time = new Date(at + offset);
       return h("li", { class: level },
         h("time", { datetime: time.toISOString(), title: time.toLocaleString(), text: moment(at + offset) }),
-        sign({ good: "good", bad: "bad", note: "note" }[level]),
+        sign(level),
         h("span", {}, ...prose(text).flatMap((part) => (typeof part === "string" ? part.split(/( )/).map(unbroken) : part))));
     });
   }
@@ -167,22 +167,17 @@ export class Verdict {
     this.say(level, title, text);
     this.fold.hidden = !others.length;
     write(this.fold.firstChild, count(others.length, "more problem"));
-    show(this.others, others.keys(), (at) => at, () => h("li", {}, h("b"), " ", h("span")), (item, at) => {
-      writeProse(item.firstChild, others[at].title);
-      writeProse(item.lastChild, others[at].text);
-    });
-    const devices = [...fleet.states.values()];
-    const up = devices.filter((state) => state === "up").length;
+    fill(this.others, ...others.map((other) => h("li", {}, h("b", {}, ...prose(other.title)), " ", h("span", {}, ...prose(other.text)))));
     const decision = fleet.seconds.slice(-RECENT_S).findLast((one) => one[1] != null) ?? second;
     const figures = [
-      ["Devices", `${up}/${devices.filter((state) => state !== "stopped").length}`],
+      ["Devices", `${fleet.inState("up").length}/${fleet.states.size - fleet.inState("stopped").length}`],
       ["Links", whole(fleet.pairs().filter(([, , state]) => state === "up").length)],
       ["Round trip", duration(second[3])],
       ["Inference", duration(decision[1])],
       ["Messages", `${whole(fleet.figures.rate)}/s`],
       ["Objects", whole(fleet.objectCount)],
     ].filter(([, value]) => value !== "–" || !fleet.isAlone);
-    show(this.figures, figures, ([name]) => name, ([name]) => h("div", {}, h("dt", { text: name }), h("dd")), (element, [, value]) => write(element.lastChild, value));
+    fill(this.figures, ...figures.map((figure) => term(...figure)));
     this.objects = this.figures.lastElementChild.lastChild;
     document.title = `${level === "bad" ? "⚠ " : ""}${title} · ${fleet.reader.site}`;
   }
@@ -194,7 +189,7 @@ export class Verdict {
 
   say(level, title, text) {
     this.section.dataset.level = level;
-    this.use.setAttribute("href", `#${{ good: "good", bad: "bad" }[level] ?? "note"}`);
+    this.use.setAttribute("href", `#${level}`);
     writeProse(this.title, title);
     writeProse(this.text, text);
   }

@@ -1,16 +1,12 @@
 // Table of the readings of all devices, one row per value. Searches run on the device, so any fleet size works.
 
-import { renewed, writeAge } from "./ages.js";
-import { byName, count, h, show, value, whole, write } from "./dom.js";
-import { ask } from "./feed.js";
-import { CHARTS, small } from "./history.js";
+import { writeAge } from "./ages.js";
+import { count, h, show, showOptions, value, write } from "./dom.js";
+import { SmallCharts } from "./history.js";
+import { Searchable } from "./polled.js";
 
 const ROWS = 50;
-const ROWS_MAX = 1000;
 const EVERY_MS = 1000;
-const PAUSE = 5; // polling pause, as a multiple of the device's last response time
-const PAUSE_MS_MAX = 5000; // one slow answer must not halt the panel
-const CHARTS_MS = 60_000; // a new point comes each minute
 const CHARTS_MAX = 200; // maximum number of values in one history query
 const QUIET_MS = 60_000;
 const DEGREES = /(?<![a-z])(lat|lon|lng|long)(?![a-z])|(lat|long)itude/i; // six decimals are 10 cm
@@ -38,40 +34,20 @@ export function glanceOf(path, now, unit = "") {
   return textOf(Number(DEGREES.test(path.split("/").at(-1)) ? now.toFixed(6) : size < 1 ? now.toPrecision(3) : now.toFixed(2)), unit);
 }
 
-export class Readings {
+export class Readings extends Searchable {
   /** `onOpen(path)` shows the details of a value; `chosen` holds the pinned values. */
   constructor(section, onOpen, chosen) {
-    this.section = section;
-    this.about = section.querySelector(".about");
+    super(section, "readings", EVERY_MS, ROWS);
     this.body = section.querySelector("tbody");
-    this.search = section.querySelector("input");
     [this.device, this.only] = section.querySelectorAll("select");
     this.more = section.querySelector(".more");
     this.onOpen = onOpen;
     this.chosen = chosen;
     this.known = new Map(); // see `dated`
-    this.rows = ROWS;
     this.records = false;
-    this.isPaused = true;
-    this.isSeen = false;
-    this.charted = ["", 0]; // which rows have charts, and since when
-    this.search.addEventListener("input", () => this.restart(200));
+    this.charts = new SmallCharts((path) => this.body.known.get(path)?.cells[3]);
     for (const select of [this.device, this.only]) select.addEventListener("change", () => this.restart());
-    this.more.addEventListener("click", () => {
-      this.rows = Math.min(ROWS_MAX, this.rows * 4);
-      this.refresh();
-    });
-    document.addEventListener("visibilitychange", () => this.refresh());
-    new IntersectionObserver(([entry]) => {
-      this.isSeen = entry.isIntersecting;
-      if (this.isSeen) this.refresh();
-    }).observe(section);
-  }
-
-  /** Suspend polling until the live feed is open again. */
-  pause(isPaused) {
-    this.isPaused = isPaused;
-    return this.ask();
+    this.more.addEventListener("click", () => this.showMore(4));
   }
 
   /** Show the readings of one device. */
@@ -85,32 +61,15 @@ export class Readings {
     this.section.focus({ preventScroll: true });
   }
 
-  restart(after = 0) {
-    this.rows = ROWS;
-    this.refresh(after);
+  question() {
+    return { find: this.search.value.trim(), device: this.device.value, only: this.only.value, rows: this.rows };
   }
 
-  refresh(after = 0) {
-    clearTimeout(this.timer);
-    this.timer = setTimeout(() => this.ask(), after);
+  refresh() {
+    return super.refresh(this.isNeeded || !this.known.size); // load the first rows before the user scrolls to them
   }
 
-  async ask() {
-    const isNeeded = this.isSeen || !this.known.size; // load the first rows before the user scrolls to them
-    if (!isNeeded || document.hidden || this.isPaused) return; // refresh() is called when this changes
-    const askedAt = Date.now();
-    const question = { find: this.search.value.trim(), device: this.device.value, only: this.only.value, rows: this.rows };
-    try {
-      this.draw(await ask("readings", question), question, askedAt);
-      renewed(this.section, askedAt, EVERY_MS);
-      await this.chart();
-    } catch (error) {
-      write(this.about, error.message);
-    }
-    this.refresh(Math.max(EVERY_MS, Math.min((Date.now() - askedAt) * PAUSE, PAUSE_MS_MAX)));
-  }
-
-  draw({ rows, units, more, devices }, { find, device, only }, askedAt) {
+  async draw({ rows, units, more, devices }, askedAt, { find, device, only }) {
     this.offer(devices);
     this.known = dated(rows, units, askedAt);
     const total = rows.length + more;
@@ -124,9 +83,10 @@ export class Readings {
       row.classList.toggle("quiet", now === null || age > QUIET_MS);
     });
     this.more.hidden = !more;
-    this.more.disabled = this.rows >= ROWS_MAX;
-    write(this.more, `${whole(more)} more${this.more.disabled ? "; search for them above" : ""}`);
+    this.offerMore(this.more, more);
     this.section.querySelector("table").hidden = !rows.length;
+    this.section.classList.toggle("records", this.records);
+    if (this.records) await this.charts.draw(rows.filter(([, now]) => typeof now !== "string").map(([path]) => path).slice(0, CHARTS_MAX));
   }
 
   make(path) {
@@ -141,22 +101,6 @@ export class Readings {
 
   /** Fill the device filter, and keep its selection. */
   offer(devices) {
-    const chosen = this.device.value;
-    const all = [...new Set([...devices, ...(chosen ? [chosen] : [])])].sort(byName);
-    show(this.device, ["", ...all], (name) => name || "\0all", (name) => h("option", { value: name, text: name || "All devices" }));
-  }
-
-  /** Draw the last day of each value that has a row. */
-  async chart() {
-    this.section.classList.toggle("records", this.records);
-    const paths = [...this.known].filter(([, [now]]) => typeof now !== "string").map(([path]) => path).slice(0, CHARTS_MAX);
-    const [drawn, at] = this.charted;
-    if (!this.records || !paths.length || (drawn === String(paths) && Date.now() - at < CHARTS_MS)) return;
-    this.charted = [String(paths), Date.now()];
-    const found = await ask("history", { paths, ...CHARTS });
-    for (const path of paths) {
-      const cell = this.body.known.get(path)?.cells[3];
-      if (cell) cell.replaceChildren(small(found[path] ?? [], CHARTS.minutes));
-    }
+    showOptions(this.device, ["", this.device.value, ...devices], (name) => name || "All devices");
   }
 }

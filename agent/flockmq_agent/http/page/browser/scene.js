@@ -10,7 +10,6 @@ const SIDES = [[0, 1], [0, -1], [1, 0], [-1, 0], [1, 1], [-1, 1], [1, -1], [-1, 
 const NARROW = 520; // pixels; on a narrower map, labels are smaller and give no reasons
 const WHY_MAX = 48; // characters of a reason on the map; the list beside it has all
 const ID_MAX = 16;
-const TURN = 2 * Math.PI;
 
 export class Scene {
   /** `now` is the moment; `chosen` is the object whose observers are shown, if any. */
@@ -28,6 +27,11 @@ export class Scene {
   /** Return the pixel of a point on the floor. */
   pixel([x, y]) {
     return [this.origin[0] + x * this.scale, this.origin[1] - y * this.scale];
+  }
+
+  /** Return the pixel at which an object or a device is now. */
+  pixelOf({ glide }) {
+    return this.pixel(glide.at(this.now));
   }
 
   /** Return `[x, y, width, height]` in pixels of an area on the floor. */
@@ -71,32 +75,25 @@ export class Scene {
 
   /** Hatch the ground, clear what observers cover, and tint it. A detection without a place keeps its ground hatched. */
   drawGround() {
-    const { context, colours, floor } = this;
-    const { width, height } = this.surface;
+    const { context, colours, floor, surface } = this;
+    const { width, height } = surface;
     context.save();
-    context.beginPath();
     if (floor.hall.walls.length) this.trace(floor.hall.walls);
-    else context.roundRect(...(floor.area ? this.box(floor.area) : [0, 0, width, height]), 7);
+    else surface.rectangle(floor.area ? this.box(floor.area) : [0, 0, width, height], 7);
     context.clip();
-    context.beginPath();
-    for (let x = -height; x < width; x += HATCH) {
-      context.moveTo(x, height);
-      context.lineTo(x + height, 0);
-    }
-    this.stroke(colours.strong, 1, 0.4);
+    const hatching = [];
+    for (let x = -height; x < width; x += HATCH) hatching.push([[x, height], [x + height, 0]]);
+    surface.path(...hatching).stroke(colours.strong, 1, 0.4);
     const unplaced = [...floor.observers.values()].map(({ doubted }) => doubted).filter(Boolean);
     const observers = unplaced.every(({ length }) => length) ? [...floor.observers.values()].filter(({ outline }) => outline.length) : [];
     for (const ground of unplaced) this.exclude(ground);
     context.globalCompositeOperation = "destination-out";
-    for (const observer of observers) this.cover(observer, () => this.fill(colours.text));
+    for (const observer of observers) this.cover(observer, () => surface.fill(colours.text));
     context.globalCompositeOperation = "source-over";
     for (const observer of observers) {
       const sees = this.chosen?.observers.includes(observer.name);
       const colour = sees ? colours.accent : colours.good;
-      this.cover(observer, () => {
-        this.fill(colour, sees ? 0.14 : 0.1);
-        this.stroke(colour, 1, sees ? 0.7 : 0.3);
-      });
+      this.cover(observer, () => surface.fill(colour, sees ? 0.14 : 0.1).stroke(colour, 1, sees ? 0.7 : 0.3));
     }
     context.restore();
   }
@@ -105,35 +102,23 @@ export class Scene {
   drawHall() {
     const { colours, floor } = this;
     const isFine = this.scale > 4; // a thick rim on small shelves would hide the aisles
-    for (const outline of floor.hall.shelves) {
-      this.trace(outline);
-      this.fill(colours.panel);
-      this.fill(colours.strong, 0.5);
-      this.stroke(colours.soft, isFine ? 1 : 0.5, 0.7);
-    }
-    if (!floor.hall.walls.length) return;
-    this.trace(floor.hall.walls);
-    this.stroke(colours.soft, 2);
+    for (const outline of floor.hall.shelves) this.trace(outline).fill(colours.panel).fill(colours.strong, 0.5).stroke(colours.soft, isFine ? 1 : 0.5, 0.7);
+    if (floor.hall.walls.length) this.trace(floor.hall.walls).stroke(colours.soft, 2);
   }
 
   drawLinks() {
-    const { context, colours, floor } = this;
+    const { colours, floor } = this;
     for (const [a, b, state] of floor.links) {
-      context.beginPath();
-      for (const name of [a, b]) context.lineTo(...this.pixel(floor.places.get(name).glide.at(this.now)));
-      context.setLineDash(state === "up" ? [] : [4, 6]);
-      this.stroke(state === "up" ? colours.good : colours.bad, 1.5, 0.55);
+      const [colour, dash] = state === "up" ? [colours.good, []] : [colours.bad, [4, 6]];
+      this.surface.path([a, b].map((name) => this.pixelOf(floor.places.get(name)))).stroke(colour, 1.5, 0.55, dash);
     }
-    context.setLineDash([]);
   }
 
   /** Join an object with the robot that has claimed it, and ring it. */
-  drawClaim({ glide, holder }) {
-    const [x, y] = this.pixel(glide.at(this.now));
-    this.disc(x, y, this.unit + 6);
-    this.context.moveTo(x, y);
-    this.context.lineTo(...this.pixel(this.floor.places.get(holder).glide.at(this.now)));
-    this.stroke(this.colours.accent, 2);
+  drawClaim(object) {
+    const at = this.pixelOf(object);
+    this.surface.disc(...at, this.unit + 6).stroke(this.colours.accent, 2);
+    this.surface.path([at, this.pixelOf(this.floor.places.get(object.holder))]).stroke(this.colours.accent, 2);
   }
 
   /** Call `paint` with an observer's outline as the path, and with its blind spots protected. */
@@ -154,29 +139,18 @@ export class Scene {
   }
 
   drawZone(zone) {
-    const { context, colours } = this;
+    const { colours } = this;
     const isWatched = zone.count != null;
-    this.trace(zone.outline);
-    this.fill(colours.note, zone.least ? 0.1 : 0);
-    context.setLineDash(isWatched ? [] : [5, 5]);
-    this.stroke(colours.note, 1.5);
-    context.setLineDash([]);
+    this.trace(zone.outline).fill(colours.note, zone.least ? 0.1 : 0).stroke(colours.note, 1.5, 1, isWatched ? [] : [5, 5]);
     const [x, y, width, height] = this.box(bounds(zone.outline));
     const count = isWatched || !zone.least ? zoneWords(zone) : `≥ ${zone.least}`;
     this.labels.push({ key: `zone ${zone.name}`, x: x + width / 2, y: y + height / 2, reach: [width / 2, height / 2], lines: [[`${zone.name}: ${count}`, colours.note, 600]] });
   }
 
   /** Join an object with those who see it. */
-  drawSightLines({ glide, observers }) {
-    const { context } = this;
-    context.beginPath();
-    for (const eye of observers.map((name) => this.floor.eye(name, this.now)).filter(Boolean)) {
-      context.moveTo(...this.pixel(eye));
-      context.lineTo(...this.pixel(glide.at(this.now)));
-    }
-    context.setLineDash([2, 5]);
-    this.stroke(this.colours.accent, 2);
-    context.setLineDash([]);
+  drawSightLines(object) {
+    const eyes = object.observers.map((name) => this.floor.eye(name, this.now)).filter(Boolean);
+    this.surface.path(...eyes.map((eye) => [this.pixel(eye), this.pixelOf(object)])).stroke(this.colours.accent, 2, 1, [2, 5]);
   }
 
   /** Draw many remembered objects as pale squares, which is quick enough for thousands. */
@@ -188,23 +162,18 @@ export class Scene {
       context.fillRect(x - radius, y - radius, 2 * radius, 2 * radius);
       this.targets.push({ x, y, object: name, isMinor: true });
     }
-    context.globalAlpha = 1;
   }
 
   /** Draw a person as a disc and anything else as a square, which is hollow if the object is only remembered. */
   drawObject(object, radius) {
-    const { context, colours } = this;
-    const [x, y] = this.pixel(object.glide.at(this.now));
+    const { surface, colours } = this;
+    const [x, y] = this.pixelOf(object);
     if (object === this.chosen) {
-      this.disc(x, y, Math.max(2 * object.error * this.scale, radius + 5)); // two standard deviations
-      this.fill(colours.accent, 0.15);
-      this.stroke(colours.accent, 1.5);
+      surface.disc(x, y, Math.max(2 * object.error * this.scale, radius + 5)); // two standard deviations
+      surface.fill(colours.accent, 0.15).stroke(colours.accent, 1.5);
     }
-    if (object.kind === "person") this.disc(x, y, radius);
-    else {
-      context.beginPath();
-      context.roundRect(x - radius, y - radius, 2 * radius, 2 * radius, 2);
-    }
+    if (object.kind === "person") surface.disc(x, y, radius);
+    else surface.rectangle([x - radius, y - radius, 2 * radius, 2 * radius], 2);
     this.mark(this.colourOf(object), !object.observers.length, radius > 2.5 || object.kind === "person");
     this.targets.push({ x, y, object: object.name });
   }
@@ -215,16 +184,13 @@ export class Scene {
 
   drawTrail(object) {
     const { context } = this;
-    let from = this.pixel(object.glide.at(this.now));
+    let from = this.pixelOf(object);
     context.lineCap = "butt"; // round ends would overlap
     for (const [time, ...point] of object.trail.toReversed()) {
       const to = this.pixel(point);
       const left = 1 - (this.now - time) / TRAIL_MS;
       if (left <= 0) break;
-      context.beginPath();
-      context.moveTo(...from);
-      context.lineTo(...to);
-      this.stroke(this.colourOf(object), this.unit * (0.25 + 0.55 * left), 0.5 * left);
+      this.surface.path([from, to]).stroke(this.colourOf(object), this.unit * (0.25 + 0.55 * left), 0.5 * left);
       from = to;
     }
     context.lineCap = "round";
@@ -239,9 +205,7 @@ export class Scene {
     context.save();
     context.translate(x, y);
     context.rotate(-Math.atan2(sin, cos));
-    context.beginPath();
-    for (let at = 0; at < shape.length; at += 2) context.lineTo(shape[at] * unit, shape[at + 1] * unit);
-    context.closePath();
+    this.surface.polygon(pairs(shape).map((point) => point.map((each) => each * unit)));
     const alarm = note?.isBad ? colours.bad : note?.isHeld ? colours.note : null;
     this.mark(alarm ?? (fixed ? colours.text : colours.good), isOld);
     context.restore();
@@ -256,19 +220,19 @@ export class Scene {
   labelObjects(objects) {
     if (this.labels.length + objects.length > LABELS_MAX) return;
     const reach = [this.unit + 4, this.unit + 4];
-    for (const { name, label, glide } of objects) {
-      const [x, y] = this.pixel(glide.at(this.now));
-      this.labels.unshift({ key: name, x, y, reach, lines: [[shortened(label, ID_MAX), this.colours.soft, 600]] });
+    for (const object of objects) {
+      const [x, y] = this.pixelOf(object);
+      this.labels.unshift({ key: object.name, x, y, reach, lines: [[shortened(object.label, ID_MAX), this.colours.soft, 600]] });
     }
   }
 
   /** Write each label beside its mark, clear of other labels and of people. It keeps its side while that is free. */
   writeLabels(people) {
-    const { context, surface, floor, font: size } = this;
+    const { surface, floor, font: size } = this;
     const [written, before] = [[], floor.sides];
     floor.sides = new Map();
     const around = ([x, y]) => [x, y, 2 * this.unit, 2 * this.unit];
-    const walkers = people.map(({ glide }) => around(this.pixel(glide.at(this.now))));
+    const walkers = people.map((person) => around(this.pixelOf(person)));
     const marks = this.targets.filter(({ isMinor }) => !isMinor).map(({ x, y }) => around([x, y]));
     const inView = this.labels.filter(({ x, y, reach }) => this.shows([x, y], reach)).reverse();
     const labels = [...inView.filter(({ isUrgent }) => isUrgent), ...inView.filter(({ isUrgent }) => !isUrgent && inView.length <= LABELS_MAX)];
@@ -287,53 +251,35 @@ export class Scene {
       floor.sides.set(key, best);
       written.push(box);
       const top = box[1] - height / 2;
-      context.beginPath();
-      context.roundRect(box[0] - width / 2, top, width, height, 5);
-      this.fill(this.colours.panel, 0.88);
+      surface.rectangle([box[0] - width / 2, top, width, height], 5).fill(this.colours.panel, 0.88);
       for (const [row, [text, colour, weight]] of lines.entries()) surface.write(text, box[0], top + 2.5 + (row + 0.5) * (size + 2), { size, weight, colour, halo: false });
     }
   }
 
   drawScale() {
-    const { context, surface, colours } = this;
+    const { surface, colours } = this;
     const metres = nice(Math.min(surface.width / 12, 60) / this.scale);
     const [x, y, length] = [10, surface.height - 7, metres * this.scale];
-    context.beginPath();
-    for (const [right, up] of [[0, 4], [0, 0], [length, 0], [length, 4]]) context.lineTo(x + right, y - up);
-    this.stroke(colours.panel, 5);
-    this.stroke(colours.text, 1.5);
+    surface.path([[x, y - 4], [x, y], [x + length, y], [x + length, y - 4]]).stroke(colours.panel, 5).stroke(colours.text, 1.5);
     surface.write(`${metres} m`, x + length + 6, y - 2, { size: this.font, align: "left" });
   }
 
   /** Make the path a polygon, from a list of x and y on the floor. */
   trace(points) {
-    this.context.beginPath();
-    for (let at = 0; at < points.length; at += 2) this.context.lineTo(...this.pixel([points[at], points[at + 1]]));
-    this.context.closePath();
-  }
-
-  disc(x, y, radius) {
-    this.context.beginPath();
-    this.context.arc(x, y, radius, 0, TURN);
+    return this.surface.polygon(pairs(points).map((point) => this.pixel(point)));
   }
 
   /** Paint the path with a rim that sets it off from the ground. Tiny marks have none, since it would hide their neighbours. */
   mark(colour, isHollow, hasRim = true) {
-    if (hasRim) this.stroke(this.colours.panel, 3.5);
-    this.fill(isHollow ? this.colours.panel : colour);
-    if (isHollow) this.stroke(colour, 1.5);
-  }
-
-  fill(colour, alpha = 1) {
-    Object.assign(this.context, { fillStyle: colour, globalAlpha: alpha }).fill();
-    this.context.globalAlpha = 1;
-  }
-
-  stroke(colour, width, alpha = 1) {
-    Object.assign(this.context, { strokeStyle: colour, lineWidth: width, globalAlpha: alpha }).stroke();
-    this.context.globalAlpha = 1;
+    const { surface, colours } = this;
+    if (hasRim) surface.stroke(colours.panel, 3.5);
+    surface.fill(isHollow ? colours.panel : colour);
+    if (isHollow) surface.stroke(colour, 1.5);
   }
 }
+
+/** Return a list of x and y as a list of `[x, y]`. */
+const pairs = (numbers) => Array.from({ length: numbers.length / 2 }, (_, at) => numbers.slice(2 * at, 2 * at + 2));
 
 const shortened = (text, most) => (text.length > most ? `${text.slice(0, most - 1)}…` : text);
 

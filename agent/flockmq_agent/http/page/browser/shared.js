@@ -1,6 +1,6 @@
 // The fleet's counters, sets and tables. Hidden until there is one.
 
-import { byName, count, h, show, whole, write, writeAll } from "./dom.js";
+import { byName, count, fill, h, leftOut, whole, write } from "./dom.js";
 import { textOf } from "./readings.js";
 
 const ENTRIES = { set: "element", table: "record" }; // every other kind is shown as one value
@@ -15,14 +15,14 @@ export class SharedState {
   update({ shared, more }) {
     const items = [...shared].sort(([a], [b]) => byName(a, b)).map(([key, record]) => {
       const [kind, name] = key.split(/\/(.*)/s);
-      if (kind in ENTRIES) return [key, name, count(record[0], ENTRIES[kind]), listed(...record)];
-      return [key, name, textOf(record), key === "count/obstacles" ? "appearances so far" : ""];
+      if (kind in ENTRIES) return item(name, count(record[0], ENTRIES[kind]), listed(...record));
+      return item(name, textOf(record), key === "count/obstacles" ? "appearances so far" : "");
     });
-    const left = more.shared;
     this.section.hidden = !items.length;
-    write(this.about, `merged from all devices${left ? `; ${whole(left)} more are not shown` : ""}`);
-    show(this.list, items, ([key]) => key, () => h("li", {}, h("span"), h("b"), h("small")), (item, [, ...texts]) => writeAll(item.children, texts));
+    write(this.about, `merged from all devices${leftOut(more.shared)}`);
+    fill(this.list, ...items);
   }
 }
 
+const item = (name, value, note) => h("li", {}, h("span", { text: name }), h("b", { text: value }), h("small", { text: note }));
 const listed = (size, first) => [...first, ...(size > first.length ? [`${whole(size - first.length)} more`] : [])].join(" · ");

@@ -1,7 +1,7 @@
 // The sheet with details and actions that opens beside the page.
 
 import { once, report } from "./actions.js";
-import { ago, byName, duration, fill, h, prose, rounded, span, whole } from "./dom.js";
+import { ago, byName, duration, fill, h, prose, rounded, span, term, whole } from "./dom.js";
 import { ask } from "./feed.js";
 import { History } from "./history.js";
 import { heldWords, modelsOf, role, stateOf } from "./panels.js";
@@ -75,19 +75,17 @@ export class Sheet {
       ["World", AGREEMENT[this.fleet.agreement.get(device.name)]],
       ["Clock", off],
     ];
-    const rows = facts.filter(([, value]) => value).map(([name, value]) => h("div", {}, h("dt", { text: name }), h("dd", {}, ...prose(value))));
-    return h("dl", {}, ...rows);
+    return h("dl", {}, ...facts.filter(([, value]) => value).map(([name, value]) => term(name, ...prose(value))));
   }
 
   links(device) {
-    const words = { up: "", down: "down", unknown: "unknown", stopped: "stopped" };
     const own = device.name === this.fleet.reader.device ? this.fleet.figures.links : {};
     const links = this.fleet.pairs().filter((link) => link.includes(device.name));
     const ends = links.map(([a, b, ...rest]) => [a === device.name ? b : a, ...rest]);
     const rows = ends.sort(([a], [b]) => byName(a, b)).map(([other, state, rtt]) => {
       const [now, waiting, dropped] = own[other] ?? [];
       const queue = [waiting && `${whole(waiting)} waiting`, dropped && `${whole(dropped)} dropped`].filter(Boolean);
-      return h("tr", {}, h("th", { text: other }), h("td", { text: words[state] || [duration(now ?? rtt), ...queue].join(", ") }));
+      return h("tr", {}, h("th", { text: other }), h("td", { text: state === "up" ? [duration(now ?? rtt), ...queue].join(", ") : state }));
     });
     return h("div", {}, ...(rows.length ? [h("h3", { text: "Links" }), h("table", {}, h("tbody", {}, ...rows))] : []));
   }
@@ -102,7 +100,7 @@ export class Sheet {
     const readings = goTo("Show readings", () => this.page.findReadings(name));
     const topics = goTo("Show topics", () => this.page.findTopics(`/${name}`));
     const zones = acts && h("button", { text: "Set a zone", onclick: () => this.open(() => [h("h2", { text: `A zone on the floor of ${name}` }), zoneForm(name)]) });
-    const canBeHeld = this.fleet.commandsOf(name).length > 0 || this.fleet.figures.problems.some(({ device, kind }) => kind === "lost_object" && (device || this.fleet.reader.device) === name);
+    const canBeHeld = this.fleet.commandsOf(name).length > 0 || this.fleet.problemsOf(name).some(({ kind }) => kind === "lost_object");
     const release = operates && canBeHeld && state === "up" && h("button", { text: "Release…", onclick: () => this.offerRelease(name) });
     const remove = !other && (state === "lost" || state === "stopped");
     return h("div", { class: "buttons" }, readings, topics, zones, release, kill, remove && h("p", { class: "soft" }, "If it is gone for good: ", h("code", { text: `flockmq fleet remove ${name}` })));
@@ -125,7 +123,7 @@ export class Sheet {
 
   /** Offer to kill one of a demo's devices. */
   showKill() {
-    const running = [...this.fleet.states].filter(([, state]) => state === "up").map(([name]) => name).sort(byName);
+    const running = this.fleet.inState("up").sort(byName);
     this.open(() => [
       h("h2", { text: "Kill a device" }),
       h("p", { text: "Its process is killed without warning, as in a power cut. The demo restarts it a few seconds later." }),
@@ -152,7 +150,7 @@ export class Sheet {
         ["Device", device],
         ["Path", path],
       ];
-      const rows = facts.filter(([, text]) => text).map(([title, text]) => h("div", {}, h("dt", { text: title }), h("dd", { text })));
+      const rows = facts.filter(([, text]) => text).map((fact) => term(...fact));
       return [h("h2", { text: name }), history?.element ?? missing, h("dl", {}, ...rows)];
     }, { isLive: true });
   }

@@ -1,73 +1,39 @@
 // The tree of topics. Branches and values are polled while they are visible; searches run on the device.
 
-import { renewed, writeAge } from "./ages.js";
+import { writeAge } from "./ages.js";
 import { bytes, count, h, names, show, sign, whole, write } from "./dom.js";
 import { ask } from "./feed.js";
+import { Searchable } from "./polled.js";
 
 const ROWS = 100;
-const ROWS_MAX = 1000;
 const DEPTH_MAX = 20; // deeper JSON is not indented further, which would fill the panel with spaces
 const EVERY_MS = 1000;
-const PAUSE = 5; // polling pause, as a multiple of the device's last response time
-const PAUSE_MS_MAX = 5000; // one slow answer must not halt the panel
 
-export class Topics {
+export class Topics extends Searchable {
   constructor(section, onPublish) {
-    this.section = section;
-    this.about = section.querySelector(".about");
-    this.search = section.querySelector("input");
+    super(section, "topics", EVERY_MS, ROWS);
     this.tree = section.querySelector("#tree");
     this.value = section.querySelector("#value");
     this.onPublish = onPublish;
     this.acts = false;
     this.open = new Set();
-    this.rows = ROWS;
     this.topic = null;
-    this.isSeen = false;
-    this.isPaused = true;
     this.root = this.tree.appendChild(h("ul", { "aria-label": "Topics" }));
-    this.search.addEventListener("input", () => {
-      this.rows = ROWS;
-      this.refresh(200);
-    });
     this.tree.addEventListener("keydown", (event) => this.move(event));
     this.tree.addEventListener("focusin", ({ target }) => this.stop(target));
-    document.addEventListener("visibilitychange", () => this.refresh());
-    new IntersectionObserver(([entry]) => {
-      this.isSeen = entry.isIntersecting;
-      if (this.isSeen) this.refresh();
-    }).observe(section);
   }
 
-  /** Suspend polling until the live feed is open again. */
-  pause(isPaused) {
-    this.isPaused = isPaused;
-    this.refresh();
-  }
-
-  /** Schedule the next poll. */
-  refresh(after = 0) {
-    clearTimeout(this.timer);
-    this.timer = setTimeout(() => this.ask(), after);
-  }
-
-  async ask() {
-    if (!this.isSeen || document.hidden || this.isPaused) return; // refresh() is called when this changes
-    const askedAt = Date.now();
+  question() {
     const find = this.search.value.trim();
-    const below = ["", ...this.open].slice(0, 32);
-    try {
-      const levels = await ask("topics", find ? { find, rows: this.rows } : { below, rows: this.rows });
-      if (find === this.search.value.trim()) this.draw(levels, find ? null : below);
-      renewed(this.section, askedAt, EVERY_MS);
-      if (this.topic !== null) await this.load();
-    } catch (error) {
-      write(this.about, error.message);
-    }
-    this.refresh(Math.max(EVERY_MS, Math.min((Date.now() - askedAt) * PAUSE, PAUSE_MS_MAX)));
+    return find ? { find, rows: this.rows } : { below: ["", ...this.open].slice(0, 32), rows: this.rows };
   }
 
-  draw(levels, below) {
+  async draw(levels, _askedAt, { find = "", below }) {
+    if (find === this.search.value.trim()) this.drawTree(levels, below);
+    if (this.topic !== null) await this.load();
+  }
+
+  drawTree(levels, below) {
     const [{ all, full }] = levels;
     const left = full ? "; the list is full, so the topics that have been idle longest are not shown" : "";
     write(this.about, `${count(all, "topic")}${left}`);
@@ -90,11 +56,8 @@ export class Topics {
     else if (!items.length) items.push({ path: "\0none" });
     show(list, items, ({ path, isBranch }) => `${isBranch}${path}`, (item) => this.make(item), (element, item) => {
       const [button, name, about, below] = element.parts;
-      if (item.more) {
-        button.disabled = this.rows >= ROWS_MAX;
-        return write(button, `${whole(item.more)} more${button.disabled ? "; search for them above" : ""}`);
-      }
-      if (!item.name && item.path === "\0none") return write(button, "No topic matches.");
+      if (item.more) return this.offerMore(button, item.more);
+      if (item.path === "\0none") return write(button, "No topic matches.");
       write(name, item.name || "(empty)");
       if (!item.isBranch) {
         write(about, item.text ?? `${bytes(item.bytes ?? 0)} of binary data`);
@@ -111,17 +74,9 @@ export class Topics {
 
   make({ path, isBranch, more, name: given }) {
     const [name, about, below] = [h("span", { class: "name" }), h("span", { class: "about" }), h("ul", { hidden: true })];
-    let button;
-    if (more || given === undefined) {
-      button = h("button", { class: "row more", tabindex: -1, disabled: !more });
-      button.addEventListener("click", () => {
-        this.rows = Math.min(ROWS_MAX, this.rows * 3);
-        this.refresh();
-      });
-    } else {
-      button = h("button", { class: isBranch ? "row branch" : "row", tabindex: -1 }, isBranch && sign("fold"), name, about);
-      button.addEventListener("click", () => (isBranch ? this.toggle(path) : this.choose(path)));
-    }
+    const button = given === undefined
+      ? h("button", { class: "row more", tabindex: -1, disabled: !more, onclick: () => this.showMore(3) })
+      : h("button", { class: isBranch ? "row branch" : "row", tabindex: -1, onclick: () => (isBranch ? this.toggle(path) : this.choose(path)) }, isBranch && sign("fold"), name, about);
     const element = h("li", {}, button, isBranch && below);
     element.parts = [button, name, about, below];
     return element;
@@ -166,7 +121,7 @@ export class Topics {
     const selection = getSelection(); // a value that is being read or copied stays, and its age counts on
     if (!selection.isCollapsed && this.shown?.text.contains(selection.anchorNode)) return;
     const content = value?.text ?? value?.hex;
-    if (!this.shown || this.shown.topic !== topic) this.frame(topic);
+    if (this.shown?.topic !== topic) this.frame(topic);
     const { about, text, rest } = this.shown;
     if (!value) {
       write(about, "This topic has no value any more.");
@@ -192,7 +147,7 @@ export class Topics {
       this.isWhole = true;
       this.refresh();
     } });
-    this.shown = { topic, about: h("p", { class: "soft" }), text: h("pre", { tabindex: "0" }), rest: h("p", { class: "rest", hidden: true }, h("span"), whole) };
+    this.shown = { topic, about: h("p", { class: "soft" }), text: h("pre", { tabindex: "0" }), rest: h("p", { hidden: true }, h("span"), whole) };
     const publish = this.acts && h("button", { class: "small", text: "Publish…", onclick: () => this.publish(topic) });
     this.value.replaceChildren(h("h3", { text: topic }), this.shown.about, this.shown.rest, this.shown.text, publish || "");
   }
@@ -212,7 +167,7 @@ export class Topics {
 const sender = ({ origin, clients }) => [origin && `from ${origin}`, clients.length && `by ${names(clients)}`].filter(Boolean).join(", ");
 
 /** Indent JSON, and leave all other text as it is. Only white space changes, so 1.0 stays 1.0. */
-export function readable(text) {
+function readable(text) {
   if (!/^\s*[[{]/.test(text) || text.length > 100_000) return text;
   try {
     JSON.parse(text);

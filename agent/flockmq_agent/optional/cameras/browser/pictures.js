@@ -10,7 +10,7 @@ import { CameraView } from "./view.js";
 const EVERY_MS = 10_000; // the interval at which cameras of other devices send an image
 const TILE_MS = 500; // the interval between the frames of this device's cameras
 
-export class Pictures extends Polled {
+class Pictures extends Polled {
   /** `openCamera(camera)` shows one camera in its dialog. */
   constructor(section, openCamera) {
     super(section, "pictures", EVERY_MS);

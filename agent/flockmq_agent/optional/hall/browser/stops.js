@@ -1,6 +1,6 @@
 // The panel of recorded stops (`optional/hall/stops/records.py`). It can show a past moment on the map.
 
-import { count, h, moment, show, write, writeProse } from "../../../http/page/browser/dom.js";
+import { count, h, moment, showOptions, write, writeProse } from "../../../http/page/browser/dom.js";
 import { ask } from "../../../http/page/browser/feed.js";
 import { optionalPanels } from "../../../http/page/browser/optional.js";
 
@@ -8,7 +8,7 @@ const MINUTE_MS = 60_000;
 const COUNT = 100;
 const WORDS = { stop: "stopped", fallback: "used its fallback", go: "resumed" };
 
-export class Stops {
+class Stops {
   constructor(section, map) {
     this.section = section;
     this.map = map;
@@ -22,7 +22,7 @@ export class Stops {
   update(fleet) {
     this.fleet = fleet;
     this.section.hidden = !fleet.commands.size || Boolean(fleet.reader.other);
-    show(this.devices, [...fleet.commands.keys()].sort(), (name) => name, (name) => h("option", { value: name, text: name }));
+    showOptions(this.devices, fleet.commands.keys());
   }
 
   async load() {
@@ -45,8 +45,8 @@ export class Stops {
       this.banner.querySelector("button").focus();
       this.banner.scrollIntoView({ block: "center" });
     };
-    const button = record.scene ? [h("button", { class: "small", text: "Show on the map", onclick })] : [];
-    return h("li", {}, h("b", { text: title }), ...button, ...details(record).map((text) => h("small", { text })));
+    const button = record.scene && h("button", { class: "small", text: "Show on the map", onclick });
+    return h("li", {}, h("b", { text: title }), button, ...details(record).map((text) => h("small", { text })));
   }
 
   showOnMap(fleet, frame) {
