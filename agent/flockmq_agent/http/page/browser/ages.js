@@ -16,7 +16,7 @@ export function writeAge(element, at, otherwise = "") {
 export function renewed(panel, askedAt, everyMs) {
   const age = Date.now() - askedAt;
   Object.assign(panel, { askedAt, everyMs });
-  panel.querySelector("h2").dataset.overdue = age > everyMs + OVERDUE_MS ? ` as of ${span(age)} ago` : "";
+  panel.querySelector("h2")?.setAttribute("data-overdue", age > everyMs + OVERDUE_MS ? ` as of ${span(age)} ago` : "");
 }
 
 /** Bring all ages on the page up to date. */
