@@ -179,7 +179,7 @@ export class Verdict {
     ].filter(([, value]) => value !== "–" || !fleet.isAlone);
     fill(this.figures, ...figures.map((figure) => term(...figure)));
     this.objects = this.figures.lastElementChild.lastChild;
-    document.title = `${level === "bad" ? "⚠ " : ""}${title} · ${fleet.reader.site}`;
+    document.title = `${level === "bad" ? "⚠ " : ""}${this.title.textContent} · ${fleet.reader.site}`;
   }
 
   /** Show the number of objects in step with their drawing. */

@@ -1,7 +1,7 @@
 // The sheet's content for rolling a model back: the target, the confirmation, and what the devices then do.
 
 import { once, report } from "./actions.js";
-import { count, h } from "./dom.js";
+import { count, h, prose } from "./dom.js";
 import { ask } from "./feed.js";
 
 const ROLLBACK_MS = 600_000; // the device first uploads missing files, which takes long over a weak radio link
@@ -41,7 +41,7 @@ function progress(devices, version) {
   const failed = devices.filter((device) => device.step === "failed" && device.version === version);
   return [
     h("p", { text: `Version ${version} runs on ${runs.length} of ${count(devices.length, "device")}.` }),
-    ...failed.map(({ device, state, reason }) => h("output", { class: "bad", text: `${device}: ${state}. ${reason}` })),
+    ...failed.map(({ device, state, reason }) => h("output", { class: "bad" }, ...prose(`${device}: ${state}. ${reason}`))),
   ];
 }
 
