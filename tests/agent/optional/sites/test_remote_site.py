@@ -192,6 +192,9 @@ async def test_browser_opens_another_site_and_returns(tmp_path):
         for device in north.values():
             await device.stop()
         await page.get_by_role("heading", name="north is lost").wait_for()
+        await page.locator("#devices").get_by_role("button", name="n-1").click()
+        await page.get_by_role("button", name="Show topics").wait_for()
+        await page.keyboard.press("Escape")
         await page.get_by_role("link", name="Back to south").click()
         await page.get_by_text("This device knows no other devices.").wait_for()
         await browser.close()
