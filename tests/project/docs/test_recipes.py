@@ -165,7 +165,7 @@ async def test_twenty_tags_side_by_side_are_twenty_fresh_people():
 
 @pytest.mark.slow
 @pytest.mark.virtual_time
-@pytest.mark.parametrize(("name", "product", "speeds"), [(TAGS, tag, {1.0}), (RADAR, radar, {0.2})])
+@pytest.mark.parametrize(("name", "product", "speeds"), [(TAGS, tag, {1.0}), (RADAR, radar, {0.0})])
 async def test_quick_command_relies_on_tags_but_never_on_the_radar(name, product, speeds):
     command = {"topic": "speed", "input": {"nearest": ["person"]}, "curve": [[1, 0], [6, 2]]}
     robot = {

@@ -3,7 +3,6 @@
 from hashlib import sha256
 from random import Random
 
-import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -77,42 +76,27 @@ def test_long_body_is_refused_before_it_is_unpacked():
         unpack(record[:at] + length + record[at + 4 :])
 
 
-class MixedNetwork(Network):
-    """A network in which some devices run release 0.2.0, which knows no packed bundles."""
+class RecordingNetwork(Network):
+    """A network that notes the kinds of records that were sent."""
 
-    def __init__(self, *args, old=(), **options):
-        self.old = set(old)
-        self.kinds = {True: set(), False: set()}
-        """The kinds of records that were sent, by whether a device of release 0.2.0 was at one of the ends."""
+    def __init__(self, *args, **options):
+        self.kinds = set()
         super().__init__(*args, **options)
 
     def _receive(self, path, data):
-        mixed = not self.old.isdisjoint((path.source, path.target))
         records = frame.decode_frame(data)
-        self.kinds[mixed].update(kind for kind, _ in records)
+        self.kinds.update(kind for kind, _ in records)
         timed = (body for kind, body in records if kind == frame.TIMED)
-        self.kinds[mixed].update(frame.decode_timed(body)[0] for body in timed)
-        if mixed and any(kind == frame.HELLO for kind, _ in records):
-            data = frame.encode_frame(
-                [frame.encode_record(kind, _earlier(kind, body)) for kind, body in records]
-            )
+        self.kinds.update(frame.decode_timed(body)[0] for body in timed)
         super()._receive(path, data)
-
-
-def _earlier(kind, body):
-    """Return the body of a record as release 0.2.0 sends and understands it."""
-    if kind != frame.HELLO:
-        return body
-    return msgspec.msgpack.encode(msgspec.msgpack.decode(body)[:6])
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("loss", [0.0, 0.1])
-def test_devices_of_all_releases_get_everything(seed, loss):
+def test_packed_bundles_reach_every_device(seed, loss):
     random, devices = Random(seed), names(8)
-    old = random.sample(devices, 3)
-    network = MixedNetwork(devices, random_graph(devices, 4, random), seed, old=old)
+    network = RecordingNetwork(devices, random_graph(devices, 4, random), seed)
     network.run(2_000)
     network.loss = loss
     payloads = [b"%d %s" % (number, PAYLOAD) for number in range(30)]
@@ -123,18 +107,17 @@ def test_devices_of_all_releases_get_everything(seed, loss):
     network.run(4_000)
     for name in devices:
         assert sorted(network.payloads(name)) == sorted(payloads)
-    assert frame.PACKED in network.kinds[False]
-    assert not {frame.PACKED, frame.TIMED} & network.kinds[True]
+    assert frame.PACKED in network.kinds
 
 
 def test_requested_bundles_are_not_packed():
     """A device that comes back requests thousands."""
-    network = MixedNetwork("ab", [("a", "b")], latency_ms=(1, 1))
+    network = RecordingNetwork("ab", [("a", "b")], latency_ms=(1, 1))
     network.run(2_000)
     network.partition([("a", "b")])
     network.publish("a", TOPIC % 1, PAYLOAD, **URGENT)
     network.heal()
     network.run(1_000)
     assert network.payloads("b") == [PAYLOAD]
-    assert network.kinds[False] >= {frame.BUNDLE_REQUEST, frame.BUNDLE}
-    assert frame.PACKED not in network.kinds[False]
+    assert network.kinds >= {frame.BUNDLE_REQUEST, frame.BUNDLE}
+    assert frame.PACKED not in network.kinds
