@@ -47,6 +47,10 @@ class PageFiles:
         contents = {
             path.name: path.read_bytes() for path in FILES.iterdir() if path.suffix in _TYPES
         }
+        # Without these links, each module would wait for the one that imports it.
+        modules = sorted(name for name in contents if name.endswith(".js"))
+        links = "".join(f'<link rel="modulepreload" href="page/{name}">' for name in modules)
+        contents[_INDEX] = contents[_INDEX].replace(_MAIN_SCRIPT, _MAIN_SCRIPT + links.encode())
         for path in sorted(
             path for feature in FEATURES for path in feature.path.glob("browser/*.js")
         ):

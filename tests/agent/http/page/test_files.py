@@ -1,8 +1,9 @@
 """The rules for the files of the page."""
 
+import gzip
 import re
 
-from flockmq_agent.http.page.files import FILES
+from flockmq_agent.http.page.files import FILES, PageFiles
 from tests.support.paths import AGENT
 
 BYTES_MAX = 244_000
@@ -29,5 +30,6 @@ def test_files_load_nothing_from_elsewhere():
 
 def test_browsers_load_all_modules_at_once():
     """Otherwise each file would wait for the one that imports it."""
-    named = re.findall(r'="page/(.*?\.js)"', (FILES / "index.html").read_text())
+    index = gzip.decompress(PageFiles()._files.compressed["index.html"]).decode()
+    named = re.findall(r'"modulepreload" href="page/\w+/(.*?)"', index)
     assert sorted(named) == sorted(path.name for path in FILES.glob("*.js"))

@@ -48,7 +48,7 @@ export class Surface {
   /** Begin a path of lines, each of which is a list of pixels `[x, y]`. */
   path(...lines) {
     this.context.beginPath();
-    for (const line of lines) line.forEach((point, at) => (at ? this.context.lineTo(...point) : this.context.moveTo(...point)));
+    for (const line of lines) for (const [at, point] of line.entries()) this.context[at ? "lineTo" : "moveTo"](...point);
     return this;
   }
 

@@ -1,6 +1,6 @@
 // The MQTT clients of the device that serves this page.
 
-import { count, fillTable, sign, whole, write } from "./dom.js";
+import { count, fillTable, listed, sign, whole, write } from "./dom.js";
 import { Polled } from "./polled.js";
 
 const EVERY_MS = 5000;
@@ -18,12 +18,9 @@ export class Clients extends Polled {
     fillTable(this.section, clients.map((client) => [
       [client.is_connected ? sign("up", "connected") : sign("unheard", "away"), client.name],
       client.who || "a program on this device",
-      listed(client.publishes),
-      listed(client.subscribes),
+      listed(...client.publishes),
+      listed(...client.subscribes),
       client.waiting ? whole(client.waiting) : "",
     ]));
   }
 }
-
-/** Join the topics that the device has listed, and add the number of further ones. */
-const listed = ([first, all]) => [...first, all > first.length && `${whole(all - first.length)} more`].filter(Boolean).join(", ");

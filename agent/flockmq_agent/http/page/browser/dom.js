@@ -141,6 +141,9 @@ export const whole = (number) => (number < 1000 ? String(Math.round(number)) : N
 /** Return the end of a summary that says how many items the device has left out, if any. */
 export const leftOut = (number) => (number ? `; ${whole(number)} more are not shown` : "");
 
+/** Join the `first` items of `all`, and count the rest. */
+export const listed = (first, all, separator = ", ") => (all > first.length ? [...first, `${whole(all - first.length)} more`] : first).join(separator);
+
 /** Return a duration in milliseconds with its unit, short enough for a table. */
 export function duration(ms) {
   if (ms == null) return "–";

@@ -22,7 +22,7 @@ function draw(points, minutes) {
     const band = [...line(([, least]) => least), ...line(([, , , most]) => most).reverse()];
     chart.append(svg("path", { class: "band", d: `M${band.join("L")}Z` }));
     const mean = line(([, , usual]) => usual);
-    chart.append(svg("path", { class: "line", d: `M${mean.join("L")}` }));
+    chart.append(svg("path", { class: "line mean", d: `M${mean.join("L")}` }));
   }
   return chart;
 }

@@ -1,6 +1,6 @@
 // The fleet's counters, sets and tables. Hidden until there is one.
 
-import { byName, count, fill, h, leftOut, whole, write } from "./dom.js";
+import { byName, count, fill, h, leftOut, listed, write } from "./dom.js";
 import { textOf } from "./readings.js";
 
 const ENTRIES = { set: "element", table: "record" }; // every other kind is shown as one value
@@ -15,7 +15,7 @@ export class SharedState {
   update({ shared, more }) {
     const items = [...shared].sort(([a], [b]) => byName(a, b)).map(([key, record]) => {
       const [kind, name] = key.split(/\/(.*)/s);
-      if (kind in ENTRIES) return item(name, count(record[0], ENTRIES[kind]), listed(...record));
+      if (kind in ENTRIES) return item(name, count(record[0], ENTRIES[kind]), listed(record[1], record[0], " · "));
       return item(name, textOf(record), key === "count/obstacles" ? "appearances so far" : "");
     });
     this.section.hidden = !items.length;
@@ -25,4 +25,3 @@ export class SharedState {
 }
 
 const item = (name, value, note) => h("li", {}, h("span", { text: name }), h("b", { text: value }), h("small", { text: note }));
-const listed = (size, first) => [...first, ...(size > first.length ? [`${whole(size - first.length)} more`] : [])].join(" · ");
