@@ -15,7 +15,7 @@ def main() -> None:
     """Run the command. Skipping garbage collection during imports and at exit saves 30 ms (measured)."""
     gc.set_threshold(OBJECTS_MAX)
     try:
-        from flockmq_agent.cli.start import main as run  # noqa: PLC0415 - the threshold must be set before the imports
+        from flockmq.cli.start import main as run  # noqa: PLC0415 - the threshold must be set before the imports
     except ImportError as error:
         if error.name != "flockmq_broker":  # that package refuses Windows, in one sentence
             raise

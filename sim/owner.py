@@ -20,7 +20,7 @@ from sim.sites import Backbone, Clock, SimulatedGateway, Site, version_of
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
+    from flockmq.features.sites.gateway.outbox import SiteMessage
 
 __all__ = ["SITES", "SitesFaultRun"]
 

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from flockmq_agent.optional.sites.gateway.importer import DeviceDelivery
-from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
-from flockmq_agent.optional.sites.gateway.protocol import (
+from flockmq.features.sites.gateway.importer import DeviceDelivery
+from flockmq.features.sites.gateway.outbox import SiteMessage
+from flockmq.features.sites.gateway.protocol import (
     Command,
     Gateway,
     Publish,
@@ -23,8 +23,8 @@ from flockmq_agent.optional.sites.gateway.protocol import (
     Synchronise,
     Unsubscribe,
 )
-from flockmq_agent.optional.sites.gateway.state_cache import LastValueCache
-from flockmq_agent.optional.sites.messages import SiteSummary, SubscriptionInterest
+from flockmq.features.sites.gateway.state_cache import LastValueCache
+from flockmq.features.sites.messages import SiteSummary, SubscriptionInterest
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.topics.topic_names import topic_matcher
 from sim.virtual_time import VirtualTime

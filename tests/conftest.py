@@ -16,7 +16,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from flockmq_agent.cli.commands.doctor.system_programs import ADMIN_FOLDERS
+from flockmq.cli.commands.doctor.system_programs import ADMIN_FOLDERS
 from flockmq_broker.security.users import passwords
 from tests.support.event_loops import loop_factories
 from tests.support.fork_servers import Preloader
@@ -38,7 +38,7 @@ providers._get_local_constants = lambda: providers._local_constants
 QUICK_SEEDS, USUAL_SEEDS = 1, 2
 """As many of a test's seeds do `make test` and `make test-all` take."""
 
-LOGGERS = ("flockmq", "flockmq.agent.inference.engine.inference_client", "amqtt")
+LOGGERS = ("flockmq", "flockmq.agent.engine.inference_client", "amqtt")
 """The loggers whose levels programs set while tests run them in this process."""
 
 GC_THRESHOLD = 50_000
@@ -180,7 +180,7 @@ def quick_hashes(monkeypatch):
 def editable_source():
     """Let devices of this process serve HTTP even if somebody edits the source while the tests run."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("flockmq_agent.http.installation._FOLDERS", ())
+        patch.setattr("flockmq.features.http.installation._FOLDERS", ())
         yield
 
 

@@ -59,7 +59,7 @@ sys.stdout.buffer.write(random_dense(4, 2, seed=1))' >"$scratch/2.onnx"
     .venv/bin/flockmq model pack "$scratch/$file" --name occupancy --version "${file%.*}" --task "a test" \
       -o "$root/device/models/${file%.*}"
   done
-  .venv/bin/python -m tests.agent.inference.engine.quantised_detector "$scratch/detect.tflite"
+  .venv/bin/python -m tests.agent.engine.quantised_detector "$scratch/detect.tflite"
   .venv/bin/flockmq model pack "$scratch/detect.tflite" --name detect --version 1 --task "a test" -o "$root/device/detect"
   cat >"$root/device/device.toml" <<'TOML'
 device = "emulated"

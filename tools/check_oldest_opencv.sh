@@ -12,4 +12,4 @@ trap 'rm -rf "$packages"' EXIT
 export PYTHONPATH="$packages${PYTHONPATH:+:$PYTHONPATH}"
 # Tests would be skipped if OpenCV could not be loaded.
 "$python" -c "import cv2; assert cv2.__version__.startswith('$oldest'), cv2.__version__"
-"$python" -m pytest -p no:cacheprovider -m "not slow and not long" "$@" tests/agent/optional/cameras
+"$python" -m pytest -p no:cacheprovider -m "not slow and not long" "$@" tests/features/cameras

@@ -11,4 +11,4 @@ if ! [ -e "$environment/ready" ]; then
         scikit-learn==1.9.1 skl2onnx==1.20.0 onnx==1.24.0 pandas==3.1.2
     touch "$environment/ready"
 fi
-exec .venv/bin/python -m pytest "$@" tests/agent/inference/models/test_sklearn.py
+exec .venv/bin/python -m pytest "$@" tests/agent/models/test_sklearn.py

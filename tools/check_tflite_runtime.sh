@@ -14,5 +14,5 @@ if ! [ -e "$environment/ready" ]; then
 fi
 # --confcutdir: the conftest of all other tests needs what is not installed here.
 # -m "": also tests that only pass here.
-PYTHONPATH=.:agent:broker exec "$environment/bin/python" -m pytest --confcutdir=tests/agent/inference/engine -p no:cacheprovider \
-    -m "" "$@" tests/agent/inference/engine/test_infer_*.py
+PYTHONPATH=.:agent:broker exec "$environment/bin/python" -m pytest --confcutdir=tests/agent/engine -p no:cacheprovider \
+    -m "" "$@" tests/agent/engine/test_infer_*.py

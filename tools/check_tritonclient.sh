@@ -11,4 +11,4 @@ if ! [ -e "$environment/ready" ]; then
         "tritonclient[http,grpc]==${TRITONCLIENT:-2.75.0}"
     touch "$environment/ready"
 fi
-exec .venv/bin/python -m pytest "$@" tests/agent/optional/inference_server/test_tritonclient.py
+exec .venv/bin/python -m pytest "$@" tests/features/inference_server/test_tritonclient.py

@@ -10,8 +10,8 @@ from typing import Final
 
 import numpy as np
 
-from flockmq_agent.optional.junctions.city_map import PLAN, PLAN_AREA_M
-from flockmq_agent.optional.junctions.sensor import shipped_traces
+from flockmq.features.junctions.city_map import PLAN, PLAN_AREA_M
+from flockmq.features.junctions.sensor import shipped_traces
 from tools.png import encode_png
 
 __all__ = ["city_plan"]

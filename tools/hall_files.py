@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 from ai_edge_litert import schema_py_generated as schema
 
-from flockmq_agent.optional.hall.demo.fleet import FILES, MODEL
-from flockmq_agent.optional.hall.demo.policy import CREEP_MPS, TOP_MPS, VERSIONS, Policy
+from flockmq.cli.apps.hall.fleet import FILES, MODEL
+from flockmq.cli.apps.hall.policy import CREEP_MPS, TOP_MPS, VERSIONS, Policy
 from tools.tflite_builder import Builder
 
 if TYPE_CHECKING:

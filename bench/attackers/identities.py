@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.apps.demo.fleet.identities import identity_of
+from flockmq.cli.apps.demo.fleet.identities import identity_of
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS, LIFE_DAYS

@@ -30,7 +30,7 @@ from bench.common.processes import Processes
 from bench.common.procfs import cpu_s, rss_mb
 from bench.common.progress import note_position
 from bench.common.result import BenchResult
-from flockmq_agent.apps.demo.fleet.identities import identity_of
+from flockmq.cli.apps.demo.fleet.identities import identity_of
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -24,22 +24,22 @@ from bench.common.processes import BenchFailed
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.tracking.floor_recording import read_recording
+from flockmq.features.cameras.calibration.proposal import propose
+from flockmq.features.cameras.calibration.traffic import Traffic
+from flockmq.features.cameras.calibration.turns import WINDOW_S, TurnCheck
+from flockmq.features.cameras.calibration.watch import ROUND_S
+from flockmq.features.cameras.floor_view import HEIGHTS_M, FloorView
+from flockmq.features.cameras.geometry.bodies import BORDER
+from flockmq.features.cameras.geometry.camera import rays_of, turned
+from flockmq.features.cameras.geometry.fitting import fit_camera
 from flockmq.testing import run as run_on_virtual_time
-from flockmq_agent.optional.cameras.calibration.proposal import propose
-from flockmq_agent.optional.cameras.calibration.traffic import Traffic
-from flockmq_agent.optional.cameras.calibration.turns import WINDOW_S, TurnCheck
-from flockmq_agent.optional.cameras.calibration.watch import ROUND_S
-from flockmq_agent.optional.cameras.floor_view import HEIGHTS_M, FloorView
-from flockmq_agent.optional.cameras.geometry.bodies import BORDER
-from flockmq_agent.optional.cameras.geometry.camera import rays_of, turned
-from flockmq_agent.optional.cameras.geometry.fitting import fit_camera
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
     from bench.tracking.floor_recording import Recording
-    from flockmq_agent.optional.cameras.geometry.camera import Camera
+    from flockmq.features.cameras.geometry.camera import Camera
     from flockmq_agent.world.floor.observing import Observing
 
 __all__ = ["run"]

@@ -34,7 +34,7 @@ ROWS: Final = {
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
     """Measure each export."""
     result = BenchResult("export")
-    has_arrays = find_spec("flockmq_agent.cli.commands.model.run_files") is not None
+    has_arrays = find_spec("flockmq.cli.commands.model.run_files") is not None
     rows: dict[str, dict[str, float]] = {}
     for name in in_parts(name for name in only or ROWS if has_arrays or name == "json"):
         length, file, options = ROWS[name]

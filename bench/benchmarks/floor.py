@@ -28,16 +28,16 @@ from bench.tracking.floor_recording import read_recording
 from bench.tracking.lapses import count_lapses, kept_detecting
 from bench.tracking.scores import score_tracks
 from flockmq import Observation, Sighting
+from flockmq.features.cameras.detection.detections import Detection
+from flockmq.features.cameras.options import Options, read_camera_options
+from flockmq.features.cameras.scene import Scene
+from flockmq.features.cameras.tracking.lens import Lens
+from flockmq.features.cameras.tracking.tracker import WEAK_FRACTION
+from flockmq.features.floor_tracker import observer
+from flockmq.features.floor_tracker.tracker import FloorTracker
 from flockmq.testing import LocalFleet
 from flockmq.testing import run as run_on_virtual_time
 from flockmq_agent.contract.text.names import as_id
-from flockmq_agent.optional.cameras.detection.detections import Detection
-from flockmq_agent.optional.cameras.options import Options, read_camera_options
-from flockmq_agent.optional.cameras.scene import Scene
-from flockmq_agent.optional.cameras.tracking.lens import Lens
-from flockmq_agent.optional.cameras.tracking.tracker import WEAK_FRACTION
-from flockmq_agent.sensors.floor import observer
-from flockmq_agent.sensors.floor.tracker import FloorTracker
 from flockmq_broker.node import node
 
 if TYPE_CHECKING:
@@ -46,9 +46,9 @@ if TYPE_CHECKING:
 
     from bench.tracking.floor_recording import Recording, Row, Scan
     from bench.tracking.lapses import Scans, View
+    from flockmq.features.floor_tracker.tracker import TrackerSettings
     from flockmq_agent.contract.payloads.floor import Coverage, Point
     from flockmq_agent.core.interfaces.sensor import FloorDetection
-    from flockmq_agent.sensors.floor.tracker import TrackerSettings
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.view import Floor
 

@@ -35,13 +35,13 @@ from bench.inference.deciding_device import JUNCTION
 from bench.inference.model_swaps import measure_swaps
 from bench.models.bad_models import offer_all
 from bench.models.tflite_file import convolutions
+from flockmq.features.junctions.features import INPUT_SHAPE
+from flockmq.features.junctions.forecast import make
 from flockmq_agent.contract.messages import Heartbeat, JunctionReading, encode
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation
-from flockmq_agent.inference.engine.inference_client import InferenceClient
-from flockmq_agent.inference.engine.runtimes.tflite import PROBE_MODEL
-from flockmq_agent.inference.engine.tensors.image_input import Pixels
-from flockmq_agent.optional.junctions.features import INPUT_SHAPE
-from flockmq_agent.optional.junctions.forecast import make
+from flockmq_agent.engine.inference_client import InferenceClient
+from flockmq_agent.engine.runtimes.tflite import PROBE_MODEL
+from flockmq_agent.engine.tensors.image_input import Pixels
 from flockmq_agent.world.reducer import World
 from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.node.node import Delivered

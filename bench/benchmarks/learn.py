@@ -29,18 +29,18 @@ from bench.common.progress import in_parts, note_position
 from bench.common.result import BenchResult
 from bench.learning.recordings import HZ, WINDOW, Watch, features, recordings
 from bench.learning.spread import seconds_until_all_know
+from flockmq.features.learning.examples import StoredLesson
+from flockmq.features.learning.label_space import VALUES_MAX, LabelSpace
+from flockmq.features.learning.local_lessons import OwnLesson, OwnLessons
+from flockmq.features.learning.votes import MAKER, OWN, LabelVotes
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.contract.payloads.lesson import LabelMean, Lesson
-from flockmq_agent.optional.learning.examples import StoredLesson
-from flockmq_agent.optional.learning.label_space import VALUES_MAX, LabelSpace
-from flockmq_agent.optional.learning.local_lessons import OwnLesson, OwnLessons
-from flockmq_agent.optional.learning.votes import MAKER, OWN, LabelVotes
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from bench.learning.recordings import Array
-    from flockmq_agent.optional.learning.label_space import Vector
+    from flockmq.features.learning.label_space import Vector
 
 __all__ = ["run"]
 

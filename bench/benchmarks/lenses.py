@@ -17,10 +17,10 @@ import numpy as np
 from bench.cameras.optics import ASPECT, Optics
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
-from flockmq_agent.optional.cameras.detection.detections import Detection
-from flockmq_agent.optional.cameras.floor_view import FloorView
-from flockmq_agent.optional.cameras.geometry.point_checks import calibration_flaw
-from flockmq_agent.optional.cameras.options import Options
+from flockmq.features.cameras.detection.detections import Detection
+from flockmq.features.cameras.floor_view import FloorView
+from flockmq.features.cameras.geometry.point_checks import calibration_flaw
+from flockmq.features.cameras.options import Options
 
 __all__ = ["run"]
 

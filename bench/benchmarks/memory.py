@@ -32,10 +32,10 @@ from bench.common.procfs import family
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.models.tflite_file import dense
-from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
-from flockmq_agent.inference.models.manifest import RolloutPolicy
-from flockmq_agent.inference.models.packages.package import write_package
-from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
+from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of, make_fleet
+from flockmq_agent.models.manifest import RolloutPolicy
+from flockmq_agent.models.packages.package import write_package
+from flockmq_agent.models.packing.builder import VersionDescription, pack
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -29,15 +29,15 @@ from bench.placement.cameras import PERIOD_S
 from bench.placement.meter import Meter
 from bench.placement.station import station_config
 from bench.radio import namespaces
-from flockmq_agent.apps.demo.fleet.identities import make_fleet
-from flockmq_agent.inference.models.packages.package import read_package
+from flockmq.cli.apps.demo.fleet.identities import make_fleet
+from flockmq_agent.models.packages.package import read_package
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from bench.common.processes import RoleProcess
     from bench.common.result import Figure
-    from flockmq_agent.inference.models.manifest import Draft
+    from flockmq_agent.models.manifest import Draft
 
 __all__ = ["run"]
 

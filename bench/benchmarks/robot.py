@@ -22,7 +22,7 @@ from bench.common.processes import BenchFailed, Processes
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.loop.robot_roles import ROUND_S, STEP_M
-from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
 
 if TYPE_CHECKING:
     from bench.common.processes import RoleProcess

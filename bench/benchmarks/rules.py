@@ -19,7 +19,7 @@ from bench.common.progress import note_position
 from bench.common.result import BenchResult
 from bench.common.role import BenchRole
 from bench.common.waiting import until
-from flockmq_agent.rules import engine
+from flockmq.features.rules import engine
 from flockmq_broker.mqtt import packets
 
 __all__ = ["RuleDevice", "run"]

@@ -22,20 +22,20 @@ from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.tracking.crossings import Crossing, count_right, true_crossings
 from bench.tracking.scores import score_tracks
-from flockmq_agent.optional.cameras.detection.detections import Detection
-from flockmq_agent.optional.cameras.geometry.overlaps import overlaps
-from flockmq_agent.optional.cameras.options import Options
-from flockmq_agent.optional.cameras.scene import Scene
-from flockmq_agent.optional.cameras.tracking.lens import Lens
-from flockmq_agent.optional.cameras.tracking.regions import foot_of
-from flockmq_agent.optional.cameras.tracking.tracker import WEAK_FRACTION
+from flockmq.features.cameras.detection.detections import Detection
+from flockmq.features.cameras.geometry.overlaps import overlaps
+from flockmq.features.cameras.options import Options
+from flockmq.features.cameras.scene import Scene
+from flockmq.features.cameras.tracking.lens import Lens
+from flockmq.features.cameras.tracking.regions import foot_of
+from flockmq.features.cameras.tracking.tracker import WEAK_FRACTION
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
     from bench.common.result import Figure
-    from flockmq_agent.optional.cameras.detection.detections import Box
+    from flockmq.features.cameras.detection.detections import Box
 
 __all__ = ["run"]
 

@@ -15,8 +15,8 @@ from bench.city.junction import Junction, publish, reading_at
 from bench.city.layout import Layout, links_between, reading_topic
 from bench.city.mesh_site import BYTES_S_MAX, MeshMember, serve
 from bench.city.network import CityNetwork
-from flockmq_agent.optional.sites.messages import SubscriptionInterest
-from flockmq_agent.optional.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
+from flockmq.features.sites.messages import SubscriptionInterest
+from flockmq.features.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.topics.topic_names import wanted_topic
 from sim.randomness import stream
@@ -25,7 +25,7 @@ from sim.watcher import Watcher
 
 if TYPE_CHECKING:
     from bench.city.layout import Place
-    from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
+    from flockmq.features.sites.gateway.outbox import SiteMessage
     from flockmq_broker.mesh.events import DeliveryEvent, UndeliveredMessage
 
 __all__ = ["City", "CityPlan", "Traffic"]

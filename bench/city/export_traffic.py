@@ -8,7 +8,7 @@ from typing import Final
 
 from bench.city.junction import reading_at
 from bench.city.layout import reading_topic
-from flockmq_agent.optional.sites.messages import SubscriptionInterest
+from flockmq.features.sites.messages import SubscriptionInterest
 from sim.sites import Backbone, Clock, SimulatedGateway, Site
 
 __all__ = ["sent_bytes"]

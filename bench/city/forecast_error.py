@@ -15,15 +15,15 @@ import numpy as np
 from msgspec import to_builtins
 
 from bench.city.junction import traces
+from flockmq.features.junctions import forecast
+from flockmq.features.junctions.features import INPUT_SHAPE
+from flockmq.features.junctions.sensor import shipped_traces
 from flockmq_agent.contract.payloads.junction import JunctionReading
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation
-from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
-from flockmq_agent.inference.engine.tensors.outputs import published_outputs
-from flockmq_agent.inference.models.packages.package_folder import PackageFolder
-from flockmq_agent.optional.junctions import forecast
-from flockmq_agent.optional.junctions.features import INPUT_SHAPE
-from flockmq_agent.optional.junctions.sensor import shipped_traces
+from flockmq_agent.engine.model_kinds import Kind
+from flockmq_agent.engine.runtimes.tflite import find_runtime
+from flockmq_agent.engine.tensors.outputs import published_outputs
+from flockmq_agent.models.packages.package_folder import PackageFolder
 from flockmq_agent.world.snapshot import Heard
 
 if TYPE_CHECKING:

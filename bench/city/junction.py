@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from flockmq.features.junctions.sensor import APPROACHES, Line, shipped_traces
 from flockmq_agent.contract.messages import Count, Heartbeat, Inference, Link, encode
 from flockmq_agent.contract.payloads.junction import JunctionReading
 from flockmq_agent.contract.payloads.resources import Resources
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Sighting
-from flockmq_agent.optional.junctions.sensor import APPROACHES, Line, shipped_traces
 from flockmq_agent.sensors.obstacle_events import ObstacleTracker
 from flockmq_agent.world.liveness import heartbeat_seconds
 from flockmq_broker.topics import topic_names

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bench.city.junction import publish
-from flockmq_agent.optional.sites.gateway.outbox import SiteMessage
-from flockmq_agent.optional.sites.messages import SiteSummary, SubscriptionInterest, decode_interest
-from flockmq_agent.optional.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
+from flockmq.features.sites.gateway.outbox import SiteMessage
+from flockmq.features.sites.messages import SiteSummary, SubscriptionInterest, decode_interest
+from flockmq.features.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
 from flockmq_broker.api.node import AnnouncementTopics
 from flockmq_broker.base.multipart import divide
 from flockmq_broker.mesh.limits import MS

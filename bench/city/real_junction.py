@@ -14,8 +14,8 @@ from bench.city.split_roles import PICTURES, Forecast
 from bench.common.processes import BenchFailed, Processes, run_flockmq
 from bench.placement.meter import Meter
 from bench.placement.station import station_config
-from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
-from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of, make_fleet
+from flockmq_agent.engine.runtimes.tflite import find_runtime
 from sim.sites import BROKER_MS
 
 if TYPE_CHECKING:

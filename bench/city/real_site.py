@@ -11,6 +11,7 @@ from bench.common.tcp_proxy import TcpProxy
 from bench.common.waiting import until
 from bench.models.model_device import MODEL
 from bench.models.versions import make_versions
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
     Config,
@@ -20,7 +21,6 @@ from flockmq_agent.core.config.device_config import (
     TlsConfig,
 )
 from flockmq_agent.core.config.tables.brokers import BridgeConfig
-from flockmq_agent.device import Device
 
 if TYPE_CHECKING:
     from collections.abc import Callable

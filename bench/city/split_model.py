@@ -16,8 +16,8 @@ from ai_edge_litert import schema_py_generated as schema
 from bench.city.junction import traces
 from bench.models.mobilenet_file import SCALE, SIDE, ZERO, MobileNetGraph
 from bench.placement.cameras import picture
-from flockmq_agent.optional.cameras.model_pictures.decoding import decode_picture
-from flockmq_agent.optional.junctions.features import APPROACHES
+from flockmq.features.cameras.model_pictures.decoding import decode_picture
+from flockmq.features.junctions.features import APPROACHES
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Backend

@@ -19,9 +19,9 @@ from bench.common.waiting import until
 from bench.models.model_device import SITE
 from bench.placement.central import CentralServer, ServerConnection
 from bench.radio.namespaces import enter
+from flockmq.device import Device
+from flockmq.features.junctions.features import APPROACHES
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
-from flockmq_agent.optional.junctions.features import APPROACHES
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

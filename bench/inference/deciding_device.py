@@ -16,15 +16,15 @@ from bench.common.obstacle_updates import SITE
 from bench.common.processes import BenchFailed
 from bench.common.waiting import until
 from bench.inference.model_swaps import PATIENT
+from flockmq.features.junctions.forecast import make
 from flockmq_agent.contract.messages import JunctionReading
 from flockmq_agent.core.interfaces.sensor import Observation
-from flockmq_agent.inference.engine.inference_client import InferenceClient
-from flockmq_agent.inference.engine.input_age import InputAge
-from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.engine.inference_client import InferenceClient
+from flockmq_agent.engine.input_age import InputAge
+from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.inference.loop import Decision, InferenceLoop
-from flockmq_agent.inference.models.file_digests import sha256_of
-from flockmq_agent.inference.models.packages.package_folder import PackageFolder
-from flockmq_agent.optional.junctions.forecast import make
+from flockmq_agent.models.file_digests import sha256_of
+from flockmq_agent.models.packages.package_folder import PackageFolder
 from flockmq_agent.world.reducer import World
 
 if TYPE_CHECKING:

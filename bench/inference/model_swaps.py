@@ -13,21 +13,21 @@ from typing import TYPE_CHECKING, Final
 from bench.common.figures import percentile, ratio
 from bench.common.waiting import until
 from bench.models.tflite_file import convolutions
-from flockmq_agent.inference.engine.failover_client import FailoverClient
-from flockmq_agent.inference.engine.input_age import InputAge
-from flockmq_agent.inference.engine.limits import LoopLimits
-from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.versions import ModelFile
+from flockmq_agent.engine.failover_client import FailoverClient
+from flockmq_agent.engine.input_age import InputAge
+from flockmq_agent.engine.limits import LoopLimits
+from flockmq_agent.engine.model_kinds import Kind
+from flockmq_agent.engine.versions import ModelFile
 from flockmq_agent.inference.loop import Decision, InferenceLoop
-from flockmq_agent.inference.models.manifest import RolloutPolicy, manifest_from_draft
-from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
-from flockmq_agent.inference.models.rollout.trial import run_trial
+from flockmq_agent.models.manifest import RolloutPolicy, manifest_from_draft
+from flockmq_agent.models.packing.builder import VersionDescription, pack
+from flockmq_agent.models.rollout.trial import run_trial
 from flockmq_broker.security.identity.limits import DAY_MS
 
 if TYPE_CHECKING:
     from bench.common.result import BenchResult
     from flockmq_agent.core.interfaces.backend import FloatArray
-    from flockmq_agent.inference.models.manifest import Manifest
+    from flockmq_agent.models.manifest import Manifest
 
 __all__ = ["PATIENT", "measure_swaps"]
 

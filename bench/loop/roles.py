@@ -21,10 +21,10 @@ from bench.common.role import BenchRole
 from bench.loop.scene import ACCELERATIONS, COLUMNS, NEAREST, OBSERVERS, Scanner, model_file
 from bench.loop.transports import MqttTransport, ZenohTransport
 from flockmq import Device, Floor, Observation
+from flockmq.features.floor_tracker.tracker import FloorTracker, TrackerSettings
 from flockmq_agent.contract.payloads.floor import TrackReport
 from flockmq_agent.core.config.tables.floor import ObserverConfig
 from flockmq_agent.sensors.floor.placement import detection_of
-from flockmq_agent.sensors.floor.tracker import FloorTracker, TrackerSettings
 from flockmq_agent.world.floor.state import FloorState
 from flockmq_agent.world.views.view import View
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from bench.common.waiting import until
 from bench.models.model_device import ModelDevice
 from flockmq_agent.contract.messages import Inference, ModelStatus, PayloadInvalid, decode
-from flockmq_agent.inference.engine.worker.process_exit import LATE
+from flockmq_agent.engine.worker.process_exit import LATE
 from flockmq_broker.topics.contract import classify
 
 if TYPE_CHECKING:

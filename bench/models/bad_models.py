@@ -27,18 +27,18 @@ from bench.models.model_device import GREY, MODEL
 from bench.models.onnx_file import HEAD, pooled, random_dense
 from bench.models.tflite_file import dense
 from bench.models.versions import VersionSigner
-from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
 from flockmq_agent.core.interfaces.backend import InferenceError
-from flockmq_agent.inference.engine.inference_client import InferenceClient
-from flockmq_agent.inference.engine.limits import InferenceLimits
-from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
-from flockmq_agent.inference.models.file_digests import digests_of, sha256_of
-from flockmq_agent.inference.models.manifest import Draft, Variant
-from flockmq_agent.inference.models.packages.package import write_package
-from flockmq_agent.inference.models.packages.package_folder import PackageFolder
-from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
-from flockmq_agent.inference.models.rollout.trial import sample_features
+from flockmq_agent.engine.inference_client import InferenceClient
+from flockmq_agent.engine.limits import InferenceLimits
+from flockmq_agent.engine.model_kinds import Kind
+from flockmq_agent.engine.runtimes.tflite import find_runtime
+from flockmq_agent.models.file_digests import digests_of, sha256_of
+from flockmq_agent.models.manifest import Draft, Variant
+from flockmq_agent.models.packages.package import write_package
+from flockmq_agent.models.packages.package_folder import PackageFolder
+from flockmq_agent.models.packing.builder import VersionDescription, pack
+from flockmq_agent.models.rollout.trial import sample_features
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -107,7 +107,7 @@ def bad_file(number: int, good: bytes) -> tuple[str, bytes]:
 
 async def offer_all(processes: Processes, files: int, result: BenchResult) -> None:
     """Offer this many bad files to a device, and add the outcome to `result`."""
-    logging.getLogger("flockmq.agent.inference.engine.inference_client").setLevel(
+    logging.getLogger("flockmq.agent.engine.inference_client").setLevel(
         logging.ERROR
     )  # it logs each file
     folder, fleet = processes.directory("versions"), processes.directory("fleet")

@@ -29,8 +29,8 @@ from bench.fleets.requests import ask_all
 from bench.models.model_device import GREY, first_due_ns
 from bench.models.rollout import ARRIVAL_S, SETTLE_S, summarise
 from bench.models.switches import Switch
-from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
-from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq_agent.engine.runtimes.tflite import find_runtime
 
 if TYPE_CHECKING:
     from collections.abc import Callable

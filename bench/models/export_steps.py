@@ -15,7 +15,7 @@ from pathlib import Path
 
 def export(command: list[str]) -> dict[str, float]:
     """Run `flockmq`, and return the peak memory of this process. Exit if the command fails."""
-    from flockmq_agent.cli.start import main  # noqa: PLC0415 - loading a file does not need it
+    from flockmq.cli.start import main  # noqa: PLC0415 - loading a file does not need it
 
     sys.argv[1:] = command
     try:

@@ -16,12 +16,12 @@ import msgspec
 from bench.common.node_role import NodeRole
 from bench.common.waiting import until
 from bench.models.model_device import SITE
-from flockmq_agent.inference.models.file_digests import FileDigests
-from flockmq_agent.inference.models.manifest import Delta
-from flockmq_agent.inference.models.transfer.chunks import ChunkInvalid, decode_chunk
-from flockmq_agent.inference.models.transfer.content_store import ContentStore
-from flockmq_agent.inference.models.transfer.delta_fetcher import DeltaFetcher
-from flockmq_agent.inference.models.transfer.transfers import Transfers
+from flockmq_agent.models.file_digests import FileDigests
+from flockmq_agent.models.manifest import Delta
+from flockmq_agent.models.transfer.chunks import ChunkInvalid, decode_chunk
+from flockmq_agent.models.transfer.content_store import ContentStore
+from flockmq_agent.models.transfer.delta_fetcher import DeltaFetcher
+from flockmq_agent.models.transfer.transfers import Transfers
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.rpc.calls import RpcEndpoint
 from flockmq_broker.topics.contract import classify

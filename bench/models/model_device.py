@@ -17,6 +17,7 @@ from zlib import crc32
 from bench.common.processes import BenchFailed
 from bench.common.role import BenchRole
 from bench.common.waiting import until
+from flockmq.device import Device
 from flockmq_agent.contract.messages import JunctionReading
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
@@ -27,7 +28,6 @@ from flockmq_agent.core.config.device_config import (
 )
 from flockmq_agent.core.interfaces.observer import Observer
 from flockmq_agent.core.interfaces.sensor import Observation, Sighting
-from flockmq_agent.device import Device
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.topics.topic_names import inference_topic
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from flockmq_agent.inference.engine.runtimes.protobuf import bytes_field, varint
+from flockmq_agent.engine.runtimes.protobuf import bytes_field, varint
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

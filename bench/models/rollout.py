@@ -18,7 +18,7 @@ from bench.common.progress import in_parts
 from bench.fleets.requests import ask_all, link_devices
 from bench.models.switches import Switch, as_rollback, switch
 from bench.models.versions import SignableVersion, VersionSigner, make_versions
-from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

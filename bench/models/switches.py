@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from bench.fleets.requests import ask_all
-from flockmq_agent.inference.models.publishing.rollback import AT_ONCE
+from flockmq_agent.models.publishing.rollback import AT_ONCE
 
 if TYPE_CHECKING:
     from bench.common.processes import RoleProcess
     from bench.models.versions import VersionSigner
-    from flockmq_agent.inference.models.manifest import Draft
+    from flockmq_agent.models.manifest import Draft
 
 __all__ = ["Switch", "as_rollback", "switch"]
 

@@ -18,10 +18,10 @@ import msgspec
 from bench.common.figures import median
 from bench.fleets.requests import ask_all, link_devices
 from bench.models.tflite_file import DENSE, LARGEST, Moved, convolutions
-from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
-from flockmq_agent.inference.models.file_digests import FileDigests
-from flockmq_agent.inference.models.manifest import Delta
-from flockmq_agent.inference.models.transfer.delta import make_delta
+from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq_agent.models.file_digests import FileDigests
+from flockmq_agent.models.manifest import Delta
+from flockmq_agent.models.transfer.delta import make_delta
 
 if TYPE_CHECKING:
     from collections.abc import Callable

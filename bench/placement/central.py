@@ -12,7 +12,7 @@ from typing import Any, Final
 from bench.common.role import BenchRole
 from bench.radio.access_point import SERVER, address_of
 from bench.radio.namespaces import enter
-from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+from flockmq_agent.engine.runtimes.tflite import find_runtime
 
 __all__ = ["CentralServer", "ServerConnection"]
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from bench.models.model_device import SITE
 from bench.radio.access_point import address_of
-from flockmq_agent.apps.demo.fleet.identities import identity_of
+from flockmq.cli.apps.demo.fleet.identities import identity_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -21,7 +21,7 @@ from bench.radio.namespaces import CAMERA_ADDRESS
 from bench.radio.scores import AGE_MAX_S
 from bench.radio.stations import FILE_BYTES, PERIOD_S, Camera, Robot
 from flockmq import Device
-from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
+from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of, make_fleet
 from tools.tflite_builder import Builder
 
 __all__ = ["BACKLOG_MESSAGES", "FlockmqCamera", "FlockmqRobot", "prepare"]

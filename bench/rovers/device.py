@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from bench.rovers.agents import AMQTT_PORT
 from bench.rovers.workload import name_of
 from bench.swarm.roles import SITE
-from flockmq_agent.apps.demo.fleet.identities import identity_of
+from flockmq.cli.apps.demo.fleet.identities import identity_of
 
 if TYPE_CHECKING:
     from bench.common.processes import Processes

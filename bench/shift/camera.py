@@ -7,11 +7,11 @@ import math
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.optional.cameras.detection.detections import Detection as BoxDetection
-from flockmq_agent.optional.cameras.options import read_camera_options
-from flockmq_agent.optional.cameras.scene import Scene
-from flockmq_agent.optional.cameras.tracking.lens import Lens
-from flockmq_agent.optional.cameras.tracking.tracker import WEAK_FRACTION
+from flockmq.features.cameras.detection.detections import Detection as BoxDetection
+from flockmq.features.cameras.options import read_camera_options
+from flockmq.features.cameras.scene import Scene
+from flockmq.features.cameras.tracking.lens import Lens
+from flockmq.features.cameras.tracking.tracker import WEAK_FRACTION
 from sim.driving.facts import Detection, Scan
 
 if TYPE_CHECKING:

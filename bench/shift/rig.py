@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from bench.shift.scenes import Scene, SceneRobot
-    from flockmq_agent.device import Device
+    from flockmq.device import Device
     from sim.driving.facts import Thing
     from sim.driving.geometry import Pose
 

@@ -14,7 +14,7 @@ from bench.common.node_role import NodeRole
 from bench.common.obstacle_updates import OBSERVER
 from bench.systems.publisher_and_reducer import BATCH, WINDOW, PublisherRole, ReducerRole
 from bench.systems.row import Row
-from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
 from flockmq_broker.security.signing.strength import TagStrength
 
 if TYPE_CHECKING:

@@ -18,8 +18,8 @@ from bench.rovers.lab import Lab
 from bench.rovers.workload import name_of
 from bench.swarm.roles import SITE
 from bench.team.folder import FOLDER, ROVERS, load
-from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
-from flockmq_agent.apps.swarm.shared_simulator import PORT_VARIABLE
+from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of, make_fleet
+from flockmq.cli.apps.swarm.shared_simulator import PORT_VARIABLE
 
 __all__ = ["measure"]
 

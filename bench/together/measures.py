@@ -13,14 +13,14 @@ from bench.common.figures import percentile, ratio
 from bench.common.tcp_proxy import TcpProxy
 from bench.models.tflite_file import dense
 from bench.together.sharing_device import SITE
-from flockmq_agent.inference.models.manifest import (
+from flockmq_agent.models.manifest import (
     RolloutPolicy,
     encode_manifest,
     manifest_from_draft,
 )
-from flockmq_agent.inference.models.packages.package import write_package
-from flockmq_agent.inference.models.packages.package_folder import PackageFolder
-from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
+from flockmq_agent.models.packages.package import write_package
+from flockmq_agent.models.packages.package_folder import PackageFolder
+from flockmq_agent.models.packing.builder import VersionDescription, pack
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.signing.model_envelope import write_envelope
@@ -28,7 +28,7 @@ from flockmq_broker.security.signing.model_envelope import write_envelope
 if TYPE_CHECKING:
     from bench.common.processes import Processes, RoleProcess
     from bench.common.result import BenchResult
-    from flockmq_agent.inference.models.manifest import Draft
+    from flockmq_agent.models.manifest import Draft
 
 __all__ = ["balance", "guests", "killed", "programs", "round_trip", "stages", "student", "votes"]
 
@@ -262,7 +262,7 @@ async def student(processes: Processes, result: BenchResult, *, count: int) -> N
         at="helper",
         model=STUDENT,
         ask=asks,
-        features="flockmq_agent.optional.junctions.forecast:make",
+        features="flockmq.features.junctions.forecast:make",
     )
     await fleet.publish(_shipped())
     await fleet.publish(_shipped(STUDENT, "1"), through=caller)

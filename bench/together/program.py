@@ -12,7 +12,7 @@ import grpc
 
 from bench.common.role import BenchRole
 from bench.together.unique_inputs import UniqueInputs
-from flockmq_agent.optional.inference_server.grpc_messages import SERVICE, message
+from flockmq.features.inference_server.grpc_messages import SERVICE, message
 
 __all__ = ["Program"]
 

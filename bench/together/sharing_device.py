@@ -22,27 +22,27 @@ from bench.common.role import BenchRole
 from bench.common.waiting import sleep_until, until
 from bench.together.traffic import windows
 from bench.together.unique_inputs import UniqueInputs
+from flockmq.device import Device
+from flockmq.features.offloading.part import OffloadingPart
+from flockmq.features.offloading.runner import InferenceJob
+from flockmq.features.offloading.serving.served_model import JobRefusedError
+from flockmq.features.offloading.wire.tensors import PackedTensor, WireTensorInfo, pack
 from flockmq_agent.contract.messages import Obstacle, encode
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, HttpConfig, ModelConfig
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.core.interfaces.features import InputOrigin
 from flockmq_agent.core.optional_names.offloading import AskConfig, ShareConfig
-from flockmq_agent.device import Device
-from flockmq_agent.inference.engine.results import InferenceResult
-from flockmq_agent.optional.offloading.part import OffloadingPart
-from flockmq_agent.optional.offloading.runner import InferenceJob
-from flockmq_agent.optional.offloading.serving.served_model import JobRefusedError
-from flockmq_agent.optional.offloading.wire.tensors import PackedTensor, WireTensorInfo, pack
+from flockmq_agent.engine.results import InferenceResult
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.topics import contract, topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from flockmq.features.offloading.runner import JobResult
+    from flockmq.features.offloading.scheduling.worker_selection import RemoteWorker
     from flockmq_agent.core.interfaces.backend import FloatArray
-    from flockmq_agent.inference.models.manifest import Manifest
-    from flockmq_agent.optional.offloading.runner import JobResult
-    from flockmq_agent.optional.offloading.scheduling.worker_selection import RemoteWorker
+    from flockmq_agent.models.manifest import Manifest
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.topics.delivered import Delivered
 
@@ -119,8 +119,8 @@ class SharingDevice(BenchRole):
         await self._device.start()
         ports, parts = {"mqtt": self._device.node.port}, self._device._parts
         if config.http is not None:
-            from flockmq_agent.http.part import HttpPart  # noqa: PLC0415 - as above
-            from flockmq_agent.optional.inference_server.part import KServePart  # noqa: PLC0415 - other devices lack this part
+            from flockmq.features.http.part import HttpPart  # noqa: PLC0415 - as above
+            from flockmq.features.inference_server.part import KServePart  # noqa: PLC0415 - other devices lack this part
 
             ports["http"] = parts.require(HttpPart).port
             ports["grpc"] = parts.require(KServePart).grpc_port

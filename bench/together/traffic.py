@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from flockmq_agent.optional.junctions.features import (
+from flockmq.features.junctions.features import (
     HISTORY_S,
     HORIZON_S,
     INPUT_SHAPE,
     FeatureWindow,
     JunctionSecond,
 )
-from flockmq_agent.optional.junctions.sensor import shipped_traces
+from flockmq.features.junctions.sensor import shipped_traces
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -6,13 +6,13 @@ from collections import defaultdict
 from itertools import groupby, pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.sensors.tracking.assignment import assign
+from flockmq.features.tracking.assignment import assign
 from flockmq_agent.world.floor.geometry import cross_product
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from flockmq_agent.optional.cameras.geometry.polygons import Point
+    from flockmq.features.cameras.geometry.polygons import Point
 
 __all__ = ["Crossing", "count_right", "true_crossings"]
 

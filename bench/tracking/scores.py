@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from flockmq_agent.sensors.tracking.assignment import assign
+from flockmq.features.tracking.assignment import assign
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

@@ -22,11 +22,11 @@ from unittest.mock import patch
 from bench.common.processes import BenchFailed
 from flockmq.testing.virtual_time import VirtualLoop, virtual_clocks
 from flockmq_agent.core.reports.process_usage import CpuMeter, LoopMeter
+from flockmq_agent.engine.inference_client import InferenceClient
+from flockmq_agent.engine.worker import process as worker
+from flockmq_agent.engine.worker.fork_server.shared import SharedForkServer
 from flockmq_agent.fleet.status import part as status
 from flockmq_agent.fleet.telemetry import part as telemetry
-from flockmq_agent.inference.engine.inference_client import InferenceClient
-from flockmq_agent.inference.engine.worker import process as worker
-from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator

@@ -25,15 +25,15 @@ from bench.warehouse.hall import (
 )
 from bench.warehouse.stand_ins import LEASE_MS, Topics
 from flockmq import FloorScan, Observation, Sighting
-from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of
+from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of
 from flockmq_agent.core.interfaces.sensor import FloorDetection
-from flockmq_agent.inference.models.manifest import (
+from flockmq_agent.models.manifest import (
     RolloutPolicy,
     encode_manifest,
     manifest_from_draft,
 )
-from flockmq_agent.inference.models.packages.package import write_package
-from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
+from flockmq_agent.models.packages.package import write_package
+from flockmq_agent.models.packing.builder import VersionDescription, pack
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import DAY_MS, ModelKey
 from tools.tflite_builder import Builder

@@ -20,7 +20,7 @@ from bench.warehouse.packets import PacketLog
 from bench.warehouse.stand_ins import StandIn, Topics
 from bench.warehouse.wires import TlsWire, link_in_memory
 from flockmq import Device
-from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
 from flockmq_broker.security.trust import Trust
 from flockmq_broker.services.credentials import system_moment
 from flockmq_broker.services.datagrams.server import SERVICE, DatagramOffer

@@ -27,6 +27,9 @@ from bench.warehouse.hall import (
     square,
 )
 from flockmq import Sighting
+from flockmq.features.floor_tracker.report_pacer import ReportPacer
+from flockmq.features.floor_tracker.scan_placer import PlacedScan
+from flockmq.features.tracking.kalman import ConstantVelocityFilter
 from flockmq.version import VERSION
 from flockmq_agent.contract.messages import Heartbeat, Inference, Resources, Status
 from flockmq_agent.contract.payloads.floor import (
@@ -41,10 +44,7 @@ from flockmq_agent.fleet.interest.footprints import Box, slack_m
 from flockmq_agent.fleet.interest.urgent_reports import SAMPLE_MS, UrgencyCheck, sample_interval_ms
 from flockmq_agent.fleet.network.node_factory import identity_from, make_node
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
-from flockmq_agent.sensors.floor.report_pacer import ReportPacer
-from flockmq_agent.sensors.floor.scan_placer import PlacedScan
 from flockmq_agent.sensors.obstacle_events import ObstacleTracker
-from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
 from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.liveness import heartbeat_seconds

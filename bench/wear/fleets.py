@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 from bench.rovers.workload import OPERATIONS, Publish, name_of, publishes
 from bench.swarm.roles import SITE
 from flockmq import Device
+from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
 from flockmq.testing.network import Network
-from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -37,10 +37,10 @@ from flockmq_broker.api.runtime import Startable, cancel_and_wait, get_logger, s
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 
+    from flockmq.device import Device
     from flockmq_agent.core.config.tables.sensors import SensorConfig
     from flockmq_agent.core.interfaces.sensor import Sensor
     from flockmq_agent.core.program_api.messages import Will
-    from flockmq_agent.device import Device
     from flockmq_broker.api.node import NodeProgress
     from flockmq_broker.api.node import node as broker_node
 
@@ -157,7 +157,7 @@ class LocalFleet(Startable):
                 given none.
             sensor: As for `Device`.
         """
-        from flockmq_agent.device import Device  # noqa: PLC0415 - the import is slow, and many tests need only nodes
+        from flockmq.device import Device  # noqa: PLC0415 - the import is slow, and many tests need only nodes
 
         self._check_runs()
         loaded_config = config if isinstance(config, Config) else load(config)

@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from flockmq.cli.apps.demo.fleet.operated_fleet import run_flockmq
+from flockmq.cli.apps.demo.ports import HOST
+from flockmq.cli.apps.demo.process import write_line
+from flockmq.cli.apps.swarm.agents import AgentExitedError, AgentProcess, run_simulator
+from flockmq.cli.apps.swarm.folder import SwarmFolder
+from flockmq.cli.apps.swarm.pretending import pretending
+from flockmq.cli.apps.swarm.shared_simulator import SharedSimulator
 from flockmq.testing.local_fleet import LocalFleet
 from flockmq.testing.virtual_time import VirtualLoop
 from flockmq.testing.waiting import DEADLINE_S, until
-from flockmq_agent.apps.demo.fleet.operated_fleet import run_flockmq
-from flockmq_agent.apps.demo.ports import HOST
-from flockmq_agent.apps.demo.process import write_line
-from flockmq_agent.apps.swarm.agents import AgentExitedError, AgentProcess, run_simulator
-from flockmq_agent.apps.swarm.folder import SwarmFolder
-from flockmq_agent.apps.swarm.pretending import pretending
-from flockmq_agent.apps.swarm.shared_simulator import SharedSimulator
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.operating_system import require_linux
 from flockmq_agent.core.config.device_config import BrokerConfig
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from flockmq_agent.apps.swarm.models import Version
-    from flockmq_agent.device import Device
+    from flockmq.cli.apps.swarm.models import Version
+    from flockmq.device import Device
 
 __all__ = ["LocalSwarm"]
 

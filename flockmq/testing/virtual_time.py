@@ -112,7 +112,7 @@ def _is_own_job(job: Callable[..., object]) -> bool:
         is_to_thread = isinstance(getattr(job.func, "__self__", None), Context)
         job = job.args[0] if is_to_thread else job.func
     module = getattr(job, "__module__", None) or ""
-    return module.startswith(_OWN_PACKAGES) and not module.startswith("flockmq_agent.cli")
+    return module.startswith(_OWN_PACKAGES) and not module.startswith("flockmq.cli")
 
 
 def _run_job(done: asyncio.Future[T], job: Callable[..., T], arguments: tuple[Any, ...]) -> None:

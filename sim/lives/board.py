@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from contextlib import ExitStack
     from pathlib import Path
 
-    from flockmq_agent.device import Device
+    from flockmq.device import Device
     from sim.devices.ledger import Ledger
     from sim.devices.machines import Machine
     from sim.devices.releases import Release

@@ -14,7 +14,7 @@ from sim.lives.finding import Finding
 from sim.lives.view import PREFIX, Key
 
 if TYPE_CHECKING:
-    from flockmq_agent.device import Device
+    from flockmq.device import Device
     from flockmq_broker.topics.delivered import Delivered
     from sim.lives.board import Board
     from sim.lives.fleet import Fleet

@@ -12,8 +12,8 @@ from flockmq_agent.contract.local_topics import STATUS_TOPIC
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from flockmq.device import Device
     from flockmq_agent.contract.payloads.alert import Alert
-    from flockmq_agent.device import Device
 
 __all__ = [
     "AGENT_BASE",

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from flockmq.device import PARTS
 from flockmq_agent.core.parts.context import PartContext
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.parts.supervisor import PartSupervisor
-from flockmq_agent.part_table import PARTS
 from flockmq_agent.world.reducer import World
 
 if TYPE_CHECKING:

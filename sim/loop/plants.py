@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from flockmq_agent.optional.hall.decision import decide
-from flockmq_agent.optional.hall.decision.settings import Settings
+from flockmq.features.hall.decision import decide
+from flockmq.features.hall.decision.settings import Settings
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.world.floor import state
 from flockmq_agent.world.floor.cautious import CautiousObject

@@ -6,8 +6,8 @@ import time
 import pytest
 
 import flockmq
+from flockmq.cli.connection.connect import Target, first_payload
 from flockmq.testing import LocalFleet
-from flockmq_agent.cli.connection.connect import Target, first_payload
 from tests.support.waiting import DEADLINE_S
 
 

@@ -21,9 +21,9 @@ from flockmq_agent.core.config.tables.sensors import SensorConfig
 from flockmq_agent.core.optional_names.offloading import ShareConfig
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.topics.topic_names import model_topic
-from tests.agent.inference.models.follow import SITE, good, payload
-from tests.agent.optional.offloading.fleet import MODEL, devices
+from tests.agent.models.follow import SITE, good, payload
 from tests.broker.security.identity.fleet import FleetIdentities
+from tests.features.offloading.fleet import MODEL, devices
 from tests.support.paths import ROOT
 from tests.support.ports import closed_port, free_ports
 from tests.support.program import device_toml

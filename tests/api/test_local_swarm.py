@@ -7,8 +7,8 @@ import tomllib
 import pytest
 
 from flockmq import ConfigError, FlockmqError
+from flockmq.cli.apps.swarm.template import create_swarm
 from flockmq.testing import LocalFleet, LocalSwarm, until
-from flockmq_agent.apps.swarm.template import create_swarm
 from tests.support.program import output_of
 
 RESULT = "flock/v1/farm/inference/r1/drive"

@@ -14,8 +14,8 @@ import pytest
 
 import flockmq
 from bench.common.archives import unpack
-from tests.agent.optional.hall.commands.robots import LONG_MS, Controller, controller
-from tests.agent.sensors.floor.devices import scanning, send, thing
+from tests.features.floor_tracker.devices import scanning, send, thing
+from tests.features.hall.commands.robots import LONG_MS, Controller, controller
 from tests.support.paths import DATA
 from tests.support.program import PROGRAM, started
 from tests.support.releases import LAST, environment

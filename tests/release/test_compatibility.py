@@ -32,15 +32,15 @@ from msgspec.structs import replace
 
 import flockmq
 from bench.common.archives import unpack
-from flockmq_agent.cli.program import program
+from flockmq.cli.program import program
+from flockmq.features.history.database import HistoryFile
+from flockmq.features.rules.state_file import RuleStateFile
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.optional_names.default_application import current_name
 from flockmq_agent.core.signed_documents.history import ManifestHistory
-from flockmq_agent.fleet.history.database import HistoryFile
 from flockmq_agent.inference.local.field_inputs import make
-from flockmq_agent.inference.models.packages.package import read_package
-from flockmq_agent.inference.models.transfer.content_store import ContentStore
-from flockmq_agent.rules.state_file import RuleStateFile
+from flockmq_agent.models.packages.package import read_package
+from flockmq_agent.models.transfer.content_store import ContentStore
 from flockmq_agent.world.values.paths import walk
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.security.authority import certificate_authority

@@ -19,7 +19,7 @@ import pytest
 
 import flockmq
 from bench.common.archives import unpack
-from flockmq_agent.optional.learning.examples import ExampleFolder
+from flockmq.features.learning.examples import ExampleFolder
 from flockmq_broker.storage.store.state_store import Store
 from tests.agent.fleet.network.embedded_amqtt.devices import client_at
 from tests.support.paths import DATA

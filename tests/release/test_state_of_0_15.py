@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 
 from bench.common.archives import unpack
-from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.models.packages.package import read_package
 from tests.support.paths import DATA
 from tests.support.program import PROGRAM, device, output_of, poll_until
 

@@ -12,16 +12,16 @@ import pytest
 
 import flockmq
 from bench.common.archives import unpack
+from flockmq.features.rules.state_file import RuleStateFile
 from flockmq.testing import until
 from flockmq_agent.core.signed_documents.history import ManifestHistory
-from flockmq_agent.inference.models.manifest import read_manifest
-from flockmq_agent.rules.state_file import RuleStateFile
+from flockmq_agent.models.manifest import read_manifest
 from flockmq_broker.security.acl.topic_rules import Access
 from flockmq_broker.security.users.passwords import matches
 from flockmq_broker.security.users.users_file import read_users
 from flockmq_broker.storage.store.state_store import Store
-from tests.agent.sensors.floor.devices import places
 from tests.broker.optional.migration.site import Site
+from tests.features.floor_tracker.devices import places
 from tests.support.paths import DATA
 
 

@@ -12,7 +12,7 @@ import pytest
 import flockmq
 from bench.common.archives import unpack
 from flockmq.testing import until
-from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.models.packages.package import read_package
 from flockmq_broker.base.runtime import wall_clock
 from tests.support.paths import DATA
 

@@ -16,8 +16,8 @@ from bench.common.archives import unpack
 from flockmq import Device
 from flockmq.testing import LocalSwarm
 from sim.devices.releases import COMMITS
-from tests.agent.apps.swarm.live import RunningAgent, own_swarm, rover_without_model
-from tests.agent.optional.cameras.scripted import DETECTOR, RED, film, yard
+from tests.cli.apps.swarm.live import RunningAgent, own_swarm, rover_without_model
+from tests.features.cameras.scripted import DETECTOR, RED, film, yard
 from tests.project.docs.pages import append, edit
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports

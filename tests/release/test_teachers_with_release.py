@@ -7,7 +7,7 @@ import aiomqtt
 import pytest
 
 from tests.agent.inference.workbench import Workbench
-from tests.agent.optional.offloading.classifiers import (
+from tests.features.offloading.classifiers import (
     CAMERA,
     COLOURS,
     SIGNED,
@@ -19,7 +19,7 @@ from tests.agent.optional.offloading.classifiers import (
     student,
     teacher,
 )
-from tests.agent.optional.offloading.fleet import offered
+from tests.features.offloading.fleet import offered
 from tests.release.old_devices import old_device
 from tests.support.releases import LAST
 from tests.support.waiting import DEADLINE_S, until

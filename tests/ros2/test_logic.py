@@ -16,7 +16,7 @@ from flockmq_ros.limiter import STILL, Limit, Limiter
 from flockmq_ros.reports import Reporter
 from flockmq_ros.settings import Settings
 from flockmq_ros.transforms import PlacementError, is_named_after
-from tests.agent.optional.hall.commands.robots import controller
+from tests.features.hall.commands.robots import controller
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 

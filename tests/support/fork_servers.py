@@ -24,8 +24,8 @@ from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
 from flockmq_broker.base.runtime.descriptors import kill_process, open_process
 from tests.support.paths import ROOT
 
-FORK_SERVER = "flockmq_agent.inference.engine.worker.fork_server.main"
-ONNX = "flockmq_agent.inference.engine.runtimes.onnx"
+FORK_SERVER = "flockmq_agent.engine.worker.fork_server.main"
+ONNX = "flockmq_agent.engine.runtimes.onnx"
 ROLE = "bench.common.role"
 REQUEST_BYTES_MAX = 128 * 1024
 """The environment of a process."""

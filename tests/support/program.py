@@ -12,14 +12,14 @@ from unittest import mock
 
 import pytest
 
-from flockmq_agent.cli.start import main
+from flockmq.cli.start import main
 from tests.support.waiting import DEADLINE_S
 
 PROGRAM = [sys.executable, "-P", "-m", "flockmq"]
 CHEAP_HASHES = """
 from flockmq_broker.security.users import passwords
 passwords.LOG2_N = 1
-from flockmq_agent.cli.start import main
+from flockmq.cli.start import main
 main()
 """
 """The same program as a script, in which passwords are cheap to check, like those with the fixture `quick_hashes`."""

@@ -16,7 +16,7 @@ from ai_edge_litert import schema_py_generated as schema
 from ai_edge_litert.interpreter import Interpreter
 from ai_edge_quantizer import quantizer, recipe
 
-from flockmq_agent.optional.junctions.features import APPROACHES, HISTORY_S
+from flockmq.features.junctions.features import APPROACHES, HISTORY_S
 from tools.forecaster.network import Layer
 from tools.tflite_builder import Builder, packed
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 import numpy.typing as npt
 
-from flockmq_agent.optional.junctions.features import (
+from flockmq.features.junctions.features import (
     CHANNELS,
     HISTORY_S,
     HORIZON_S,

@@ -9,8 +9,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 import numpy.typing as npt
 
-from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
-from flockmq_agent.optional.junctions.features import (
+from flockmq.features.junctions.features import (
     APPROACHES,
     BLOCK_CHANNELS,
     HISTORY_S,
@@ -19,6 +18,7 @@ from flockmq_agent.optional.junctions.features import (
     PHASES,
     VEHICLES_SCALE,
 )
+from flockmq_agent.engine.runtimes.tflite import find_runtime
 from tools.forecaster.cities import City
 from tools.forecaster.network import alone_rows
 

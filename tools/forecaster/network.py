@@ -16,7 +16,7 @@ import numpy.typing as npt
 import torch
 from torch import nn
 
-from flockmq_agent.optional.junctions.features import APPROACHES, BLOCK_CHANNELS, OWN_CHANNELS
+from flockmq.features.junctions.features import APPROACHES, BLOCK_CHANNELS, OWN_CHANNELS
 
 DILATIONS = (1, 2, 4, 8, 16)
 KERNEL_S = 3

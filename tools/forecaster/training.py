@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import torch
 
-from flockmq_agent.optional.junctions.features import APPROACHES, HISTORY_S, HORIZON_S, OWN_CHANNELS
+from flockmq.features.junctions.features import APPROACHES, HISTORY_S, HORIZON_S, OWN_CHANNELS
 from tools.forecaster.cities import Series
 from tools.forecaster.network import WIDTH, Forecaster
 

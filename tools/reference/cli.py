@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from typer.main import get_command
 
-from flockmq_agent.cli.program import program
+from flockmq.cli.program import program
 from tools.reference.markdown import link, table, tables_without_repeats
 from tools.reference.source import described
 

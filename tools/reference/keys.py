@@ -9,15 +9,15 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as types
 
-from flockmq_agent.cli.connection.defaults import ConnectionDefaults
+from flockmq.cli.connection.defaults import ConnectionDefaults
+from flockmq.features.cameras.options import Options as CameraOptions
+from flockmq.features.junctions.sensor import TraceOptions
+from flockmq.features.mqtt_sensors.mappings.options import MappingOptions
+from flockmq.features.mqtt_sensors.sensor import ReadingMapping
 from flockmq_agent.contract.payloads.hall import HallPlan
 from flockmq_agent.core.config.device_config import Config
 from flockmq_agent.core.config.tables import inputs
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
-from flockmq_agent.optional.cameras.options import Options as CameraOptions
-from flockmq_agent.optional.junctions.sensor import TraceOptions
-from flockmq_agent.optional.mappings.options import MappingOptions
-from flockmq_agent.sensors.mqtt.sensor import ReadingMapping
 from tools.reference.markdown import link, number, tables_without_repeats
 from tools.reference.source import declarations, described
 

@@ -7,7 +7,7 @@ from typing import Final
 
 import yaml
 
-from flockmq_agent.http.metrics import families
+from flockmq.features.http.metrics import families
 from tools.reference.markdown import table
 from tools.reference.source import ROOT
 

@@ -120,6 +120,6 @@ FROZEN_MS_MAX: Final = 60_000
 """Maximum `frozen_ms` of a detector's camera. A stream that repeats a frame for longer is opened again."""
 STATE_AGE_MAX_MS: Final = 10_000
 """Maximum age of other devices' state in an inference: three lifetimes of a reading in the mesh, so two readings may be
-lost. The traffic features use state that is at most half as old (optional/junctions/forecast.py). An estimate
+lost. The traffic features use state that is at most half as old (features/junctions/forecast.py). An estimate
 with margin.
 """

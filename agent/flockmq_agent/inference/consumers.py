@@ -13,7 +13,7 @@ import math
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.messages import Inference
-from flockmq_agent.inference.engine.tensors.outputs import OUTPUTS_MAX, published_tensors
+from flockmq_agent.engine.tensors.outputs import OUTPUTS_MAX, published_tensors
 from flockmq_agent.world.values.paths import parse_path
 
 if TYPE_CHECKING:

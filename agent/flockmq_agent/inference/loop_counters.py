@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from flockmq_agent.core.interfaces.backend import InferenceError, InvokeFailed
-from flockmq_agent.inference.engine.results import (
+from flockmq_agent.engine.results import (
     InputIncomplete,
     InputMissing,
     StateTooOld,

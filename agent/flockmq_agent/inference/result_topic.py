@@ -14,7 +14,7 @@ import orjson
 from flockmq_agent.contract.messages import Inference, PayloadInvalid, encode
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.inference.engine.tensors.outputs import (
+from flockmq_agent.engine.tensors.outputs import (
     TOO_LARGE,
     TOO_LARGE_REMEDY,
     result_fields,

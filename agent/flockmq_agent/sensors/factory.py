@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from flockmq.features.part_table import require_feature
 from flockmq_agent.contract.errors import AgentError, ConfigError
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.factories import call_factory
@@ -11,7 +12,6 @@ from flockmq_agent.core.config.own_sensors import frozen_ms_for, sensors_of_robo
 from flockmq_agent.core.config.short_forms import is_camera
 from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.interfaces.sensor import KnowsName, Sensor
-from flockmq_agent.optional_table import require_feature
 from flockmq_agent.sensors.capabilities import KnowsFrame
 
 if TYPE_CHECKING:

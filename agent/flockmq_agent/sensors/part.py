@@ -48,13 +48,13 @@ from flockmq_agent.sensors.capabilities import (
     MayBeBlind,
     MayBeUnplaced,
 )
-from flockmq_agent.sensors.expected_readings import RegularReadings
-from flockmq_agent.sensors.mqtt.client_messages import (
+from flockmq_agent.sensors.client_messages import (
     ClientMessages,
     ClientSubscriber,
     DatedSubscriber,
     waited_ms,
 )
+from flockmq_agent.sensors.expected_readings import RegularReadings
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX
 from flockmq_agent.sensors.program_readings import ProgramReadings
 from flockmq_agent.sensors.publisher import PublishingSensor
@@ -64,12 +64,12 @@ from flockmq_broker.api.topics import SCAN_TOPIC, contract, observer_of
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from flockmq.features.floor_tracker.scans import ScanSensor
+    from flockmq.features.floor_tracker.unplaced_cameras import UnplacedCameras
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.interfaces.sensor import Sensor
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.sensors.floor.scans import ScanSensor
-    from flockmq_agent.sensors.floor.unplaced_cameras import UnplacedCameras
     from flockmq_broker.api.topics import Delivered
 
 SILENCE_CHECK_S: Final = 5.0
@@ -203,7 +203,7 @@ class SensorsPart(Part, ReadsClientTopics):
         cameras = {name: sensor for name, sensor in sensors if isinstance(sensor, MayBeUnplaced)}
         if not (cameras and self._context.config.model):
             return None
-        from flockmq_agent.sensors.floor.unplaced_cameras import UnplacedCameras  # noqa: PLC0415 - it loads the model's inputs
+        from flockmq.features.floor_tracker.unplaced_cameras import UnplacedCameras  # noqa: PLC0415 - it loads the model's inputs
 
         return UnplacedCameras(cameras, self._context.config)
 
@@ -245,7 +245,7 @@ class SensorsPart(Part, ReadsClientTopics):
             self._mixed_scans = why, self._mixed_scans[1] + 1
 
     def _add_scan_sensor(self, name: str, *, is_expected: bool) -> None:
-        from flockmq_agent.sensors.floor.scans import ScanSensor  # noqa: PLC0415 - few devices get scans
+        from flockmq.features.floor_tracker.scans import ScanSensor  # noqa: PLC0415 - few devices get scans
 
         sensor = ScanSensor(self._context.config.floor or FloorConfig(), is_expected=is_expected)
         self._sensors[name] = self._publishing(name, sensor)

@@ -22,7 +22,7 @@ from bench.rovers.faults.agents import KEEPALIVE_S, RETRY_S
 from bench.rovers.lab import address_of
 from bench.rovers.workload import name_of
 from bench.swarm.roles import SITE
-from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

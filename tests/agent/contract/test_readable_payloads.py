@@ -8,9 +8,9 @@ import msgspec
 import pytest
 from rich.console import Console
 
+from flockmq.cli.commands.status.world import render
+from flockmq.cli.commands.status.world_fields import WorldView
 from flockmq.testing import LocalFleet, until
-from flockmq_agent.cli.commands.status.world import render
-from flockmq_agent.cli.commands.status.world_fields import WorldView
 from flockmq_agent.contract.messages import Inference, Obstacle, decode, encode
 from flockmq_agent.world.summaries.current_values import world_report
 

@@ -7,6 +7,8 @@ import sys
 import pytest
 
 from flockmq import ConfigError, Device, Observer
+from flockmq.device import PARTS
+from flockmq.features.http.part import HttpPart
 from flockmq_agent.contract.messages import Hourly
 from flockmq_agent.core.parts import supervisor
 from flockmq_agent.core.parts.base import Part
@@ -14,8 +16,6 @@ from flockmq_agent.core.parts.events import BatchEvent, LinkChangedEvent, NoteEv
 from flockmq_agent.core.parts.protocols import ReadsClientTopics
 from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.fleet.telemetry.part import TelemetryPart
-from flockmq_agent.http.part import HttpPart
-from flockmq_agent.part_table import PARTS
 from flockmq_agent.world.reducer import World
 from tests.support.waiting import until
 
@@ -103,8 +103,8 @@ async def test_part_can_be_added_while_another_starts_or_stops():
 
 PRINTS_UNUSED_PARTS = """
 import sys
-from flockmq_agent.part_table import PARTS
-from flockmq_agent.device import Device
+from flockmq.device import PARTS
+from flockmq.device import Device
 
 device = Device({config!r})
 assert device._inference is None

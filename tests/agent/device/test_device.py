@@ -10,6 +10,7 @@ import time
 import msgspec
 import pytest
 
+from flockmq.device import Device
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.contract.messages import ModelStatus, encode
 from flockmq_agent.core.config.device_config import (
@@ -19,7 +20,6 @@ from flockmq_agent.core.config.device_config import (
     NeighbourConfig,
     SensorConfig,
 )
-from flockmq_agent.device import Device
 from flockmq_agent.sensors.runner import SensorThrottle
 from tests.broker.node.fleet import established
 from tests.support.waiting import until

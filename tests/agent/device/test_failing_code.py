@@ -3,9 +3,9 @@
 import aiomqtt
 import pytest
 
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, ModelConfig, SensorConfig
 from flockmq_agent.core.interfaces.sensor import SensorReport
-from flockmq_agent.device import Device
 from flockmq_agent.world.values.paths import parse_path
 from flockmq_broker.base.values import redaction
 from flockmq_broker.base.values.redaction import hide_secrets, without_secrets

@@ -6,9 +6,11 @@ import time
 import msgspec
 from rich.console import Console
 
-from flockmq_agent.cli.commands.status.summary import render
-from flockmq_agent.cli.commands.status.world import render as show_world
-from flockmq_agent.cli.commands.status.world_fields import WorldView
+from flockmq.cli.commands.status.summary import render
+from flockmq.cli.commands.status.world import render as show_world
+from flockmq.cli.commands.status.world_fields import WorldView
+from flockmq.device import Device
+from flockmq.features.http.part import HttpPart
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
     Config,
@@ -17,10 +19,8 @@ from flockmq_agent.core.config.device_config import (
     UsersConfig,
 )
 from flockmq_agent.core.reports.fields import DeviceReport
-from flockmq_agent.device import Device
-from flockmq_agent.http.part import HttpPart
 from flockmq_agent.world.summaries.current_values import world_report
-from tests.agent.http.servers import ask
+from tests.features.http.servers import ask
 from tests.support.waiting import until
 
 EYE = "tests.agent.device.several_sensors:Eye"

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.engine.model_kinds import Kind
 from tests.support.program import PROGRAM, device, output_of, poll_until, report, run_cli
 from tests.support.small_disk import small_disk
 
@@ -12,7 +12,7 @@ pytest.importorskip("onnx", reason="the model is built with onnx")
 if not Kind.ONNX.is_installed:
     pytest.skip("no ONNX Runtime", allow_module_level=True)
 
-from tests.agent.optional.learning import fleets
+from tests.features.learning import fleets
 
 TOML = """
 device = "pump"

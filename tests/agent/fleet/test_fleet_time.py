@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from flockmq_agent.cli.commands.status.summary import render
+from flockmq.cli.commands.status.summary import render
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_broker.mesh.clocks.clock import wall_ms_of
 from sim.devices.releases import PRESENT, release

@@ -9,7 +9,7 @@ from onnx import TensorProto
 from onnx.helper import make_graph, make_tensor_value_info
 from onnx.helper import make_node as node
 
-from tests.agent.inference.engine.onnx_models import build
+from tests.agent.engine.onnx_models import build
 from tools.tflite_builder import Builder, packed, with_signature
 
 FLOAT, OPERATOR = TensorProto.FLOAT, schema.BuiltinOperator

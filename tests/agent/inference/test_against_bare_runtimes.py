@@ -10,12 +10,12 @@ import numpy as np
 import pytest
 from onnx import TensorProto
 
+from flockmq.features.http.part import HttpPart
 from flockmq_agent.contract.errors import NoAnswer
-from flockmq_agent.http.part import HttpPart
-from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.models.packages.package import read_package
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL
-from tests.agent.optional.offloading.fleet import offered, runner
+from tests.features.offloading.fleet import offered, runner
 from tests.support.waiting import until
 
 ROW = {"x": ((1, 4), "float32")}
@@ -248,9 +248,7 @@ async def test_settings_helper_program_and_http(workbench, name, monkeypatch):
                     for each in inputs
                 ]
             )
-        monkeypatch.setattr(
-            "flockmq_agent.optional.offloading.client.OffloadingClient.own_ms", 10_000
-        )
+        monkeypatch.setattr("flockmq.features.offloading.client.OffloadingClient.own_ms", 10_000)
         results = [await pi.ask(each) for each in kind.readings]
         if kind.streams:
             assert "[ask] does not offload it" in printed

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from flockmq_agent.inference.engine.model_options import ModelOptions
-from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.engine.model_options import ModelOptions
+from flockmq_agent.models.packages.package import read_package
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL
 

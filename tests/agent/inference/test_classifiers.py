@@ -7,16 +7,16 @@ import msgspec
 import numpy as np
 import pytest
 
-from flockmq_agent.cli.commands.model.model_options import describe_model_options
+from flockmq.cli.commands.model.model_options import describe_model_options
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.interfaces.backend import TensorInfo
-from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.model_options import AS_DECLARED
-from flockmq_agent.inference.models.cases import Case, Expectation
-from flockmq_agent.inference.models.manifest import Detection
-from flockmq_agent.inference.models.packages.package import read_package
-from flockmq_agent.inference.models.packing.builder import check_sample
-from flockmq_agent.inference.models.rollout.trial import sample_features
+from flockmq_agent.engine.model_kinds import Kind
+from flockmq_agent.engine.model_options import AS_DECLARED
+from flockmq_agent.models.cases import Case, Expectation
+from flockmq_agent.models.manifest import Detection
+from flockmq_agent.models.packages.package import read_package
+from flockmq_agent.models.packing.builder import check_sample
+from flockmq_agent.models.rollout.trial import sample_features
 from flockmq_agent.world.views.fields import value_at
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL

@@ -10,7 +10,7 @@ import pytest
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.interfaces.sensor import Observation
-from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.engine.results import InputRefused
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_broker.api.topics import Delivered
 from tests.agent.inference import model_kinds as kinds
@@ -100,7 +100,7 @@ async def test_reading_that_its_sensor_cannot_publish_is_a_counted_gap(workbench
 
 @pytest.mark.slow
 async def test_overflow_of_a_sensor_is_a_counted_gap(workbench, monkeypatch):
-    monkeypatch.setattr("flockmq_agent.sensors.mqtt.sensor.WAITING_MAX", 2)
+    monkeypatch.setattr("flockmq.features.mqtt_sensors.sensor.WAITING_MAX", 2)
     sensor = '[sensor]\nreadings = [{ topic = "mic", name = "s" }]'
     async with workbench.device(
         f'{MODEL}state_age_max_ms = 600000\ninputs.x = "{PATH}"\n{sensor}'

@@ -10,12 +10,12 @@ import numpy as np
 import pytest
 
 from flockmq_agent.contract.errors import ConfigError, NoAnswer
-from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.engine.results import InputRefused
 from flockmq_agent.inference.local.field_inputs import make
-from flockmq_agent.inference.models.rollout.trial import sample_features
+from flockmq_agent.models.rollout.trial import sample_features
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL
-from tests.agent.optional.offloading.fleet import offered
+from tests.features.offloading.fleet import offered
 from tests.support.waiting import until
 
 PATH = "sensor/pi/s/x"

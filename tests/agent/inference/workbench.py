@@ -9,11 +9,11 @@ from itertools import count
 import msgspec
 import numpy as np
 
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
 from flockmq_agent.inference.consumer_check.part import ConsumerCheckPart
-from flockmq_agent.inference.models.packages.package import read_package
-from tests.agent.inference.models.follow import payload
+from flockmq_agent.models.packages.package import read_package
+from tests.agent.models.follow import payload
 from tests.support.waiting import until
 
 MODEL = '[model]\nname = "m"\n'

@@ -7,11 +7,11 @@ from contextlib import suppress
 from itertools import count
 from types import SimpleNamespace
 
+from flockmq.device import PARTS
 from flockmq_agent.contract.messages import decode
 from flockmq_agent.core.config.device_config import Config
 from flockmq_agent.core.parts.events import ResourcesChangedEvent
 from flockmq_agent.operations.part import OperationsPart
-from flockmq_agent.part_table import PARTS
 from flockmq_agent.world.kinds.registry import message_for
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.errors import Refused

@@ -8,8 +8,8 @@ import aiomqtt
 import msgspec
 import pytest
 
+from flockmq.device import Device
 from flockmq.testing import until
-from flockmq_agent.device import Device
 from tests.agent.operations.one_device import OneDevice
 from tests.agent.operations.swarm import LOCAL, swarm
 from tests.agent.world.world_inputs import resources

@@ -12,8 +12,8 @@ import paho.mqtt.publish
 import pytest
 
 import flockmq
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
 from flockmq_agent.operations.agents import LocalAgents
 from tests.support.program import output_of
 from tests.support.waiting import until

@@ -7,7 +7,7 @@ import aiomqtt
 import pytest
 
 import flockmq
-from flockmq_agent.device import Device
+from flockmq.device import Device
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.ports import free_ports
 from tests.support.power import Disk, FullDisk

@@ -7,9 +7,9 @@ import time
 import aiomqtt
 import pytest
 
+from flockmq.device import Device
 from flockmq_agent.contract.limits import DEFERRED_REPORT_MS
 from flockmq_agent.core.parts.local_device import LocalDevice
-from flockmq_agent.device import Device
 from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.mesh.wire.fanout import FULL_FANOUT, UPDATE, mark_of
 from tests.agent.operations.one_device import OneDevice

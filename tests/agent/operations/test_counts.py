@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
+from flockmq.features.hourly_counts.part import HourlyCountsPart
 from flockmq.testing import LocalFleet
 from flockmq_agent.contract.limits import COUNT_MAX, COUNTERS_WRITTEN_MAX, OPERATION_IDS_MAX
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.operations.counters import STARTS_LISTED_ALONE
-from flockmq_agent.optional.hourly_counts.part import HourlyCountsPart
 from flockmq_agent.world.crdt.contributions import Contribution
 from flockmq_agent.world.kinds.counters import to_count
 from flockmq_agent.world.state.writer_quotas import CLASS_QUOTAS

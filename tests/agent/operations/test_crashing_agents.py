@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from flockmq_agent.fleet.history.recent_events import EventJournal
+from flockmq.features.history.recent_events import EventJournal
 from flockmq_agent.operations.agent_ends import CALM_S, STEADY_S
 from flockmq_agent.operations.agents import LocalAgents
 from tests.agent.operations.one_device import OneDevice

@@ -12,12 +12,12 @@ import msgspec
 import pytest
 from rich.console import Console
 
+from flockmq.cli.commands.status.world import render
+from flockmq.cli.commands.status.world_fields import WorldView
+from flockmq.features.http.page.fleet_view import FleetView
+from flockmq.features.http.page.topics import TopicTree
 from flockmq.testing import LocalFleet
-from flockmq_agent.cli.commands.status.world import render
-from flockmq_agent.cli.commands.status.world_fields import WorldView
-from flockmq_agent.http.page.fleet_view import FleetView
-from flockmq_agent.http.page.topics import TopicTree
-from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.engine.results import InputRefused
 from flockmq_agent.inference.local import field_inputs
 from tests.agent.operations.swarm import LOCAL, merged, swarm
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from flockmq.testing.local_fleet import _copy_consistently
 from tests.agent.operations.one_device import OneDevice
 from tests.agent.operations.swarm import merged, swarm
-from tests.agent.sensors.floor.devices import send, thing
+from tests.features.floor_tracker.devices import send, thing
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 

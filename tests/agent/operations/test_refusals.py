@@ -8,9 +8,9 @@ import aiomqtt
 import paho.mqtt.client as paho
 import pytest
 
+from flockmq.cli.connection.device_client import DeviceClient
+from flockmq.device import Device
 from flockmq.testing import until
-from flockmq_agent.cli.connection.device_client import DeviceClient
-from flockmq_agent.device import Device
 from flockmq_broker.mqtt import packets, properties
 from flockmq_broker.mqtt.reason_codes import IMPLEMENTATION_ERROR, SUCCESS
 from tests.agent.operations.swarm import LOCAL, problems, send, swarm

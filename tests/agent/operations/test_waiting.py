@@ -9,9 +9,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from flockmq.device import Device
 from flockmq.testing import network, until
 from flockmq_agent.contract.catch_up import CATCH_UP_S
-from flockmq_agent.device import Device
 from flockmq_agent.operations import waiting
 from flockmq_agent.operations.counters import FleetCounters
 from flockmq_broker.api.errors import Refused

@@ -1,4 +1,4 @@
-"""Fixtures for `rover_control`. tests/agent/apps/swarm/test_agent.py tries it with the folder's agent."""
+"""Fixtures for `rover_control`. tests/cli/apps/swarm/test_agent.py tries it with the folder's agent."""
 
 import time
 from types import SimpleNamespace

@@ -5,13 +5,13 @@ import json
 import msgspec
 import pytest
 
+from flockmq.features.rules.rule import shown_value
+from flockmq.features.sites.gateway.mesh_view import summarise
+from flockmq.features.sites.messages import decode_summary
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.payloads.problem import FOR_S_MAX, Problem
 from flockmq_agent.core.problems.fleet_problems import fleet_problems
 from flockmq_agent.core.problems.problem_list import ProblemList
-from flockmq_agent.optional.sites.gateway.mesh_view import summarise
-from flockmq_agent.optional.sites.messages import decode_summary
-from flockmq_agent.rules.rule import shown_value
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.summaries.current_values import current_values
 from tests.agent.world.world_inputs import SITE, WALL_MS, clock, delivered, heartbeat, status

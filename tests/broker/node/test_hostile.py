@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from flockmq_agent.cli.commands.status.report import status
-from flockmq_agent.cli.connection.connect import Target
+from flockmq.cli.commands.status.report import status
+from flockmq.cli.connection.connect import Target
 from flockmq_agent.contract.local_topics import NODE_TOPIC
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_broker.mesh.limits import WORK_MAX, WORK_REQUEST

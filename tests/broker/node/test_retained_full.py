@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from flockmq_agent.cli.commands.status.summary import render
+from flockmq.cli.commands.status.summary import render
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_broker.mqtt import packets

@@ -12,7 +12,7 @@ from bench.attackers.client_attacker import CLIENT_ATTACKS
 from bench.attackers.identities import make_identities
 from bench.benchmarks import attacks
 from bench.common.processes import Processes
-from flockmq_agent.apps.demo.fleet.identities import identity_of
+from flockmq.cli.apps.demo.fleet.identities import identity_of
 from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.trust import TlsAt, Trust
 from flockmq_broker.server.links import dialler

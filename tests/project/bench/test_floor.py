@@ -10,7 +10,7 @@ from bench.benchmarks.floor import run
 from bench.common.processes import BenchFailed
 from bench.tracking.floor_recording import Recording
 from bench.tracking.lapses import Lapses, count_lapses, kept_detecting
-from tests.agent.optional.cameras.pinhole import Pinhole
+from tests.features.cameras.pinhole import Pinhole
 from tests.project.bench.recordings import write
 
 STEPS = [step / 4 for step in range(17)]

@@ -7,7 +7,7 @@ pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
 from bench.benchmarks import frames
 from bench.common.processes import BenchFailed
 from bench.models.detector_file import detector_file
-from tests.agent.optional.cameras.figures import film
+from tests.features.cameras.figures import film
 
 
 @pytest.mark.long

@@ -7,8 +7,8 @@ from bench.benchmarks import infer
 from bench.models.bad_models import KINDS, RUNTIMES, bad_file
 from bench.models.onnx_file import pooled
 from bench.models.tflite_file import CLASSES, IMAGE, convolutions
-from flockmq_agent.inference.engine.runtimes.onnx import find_runtime as find_onnx
-from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+from flockmq_agent.engine.runtimes.onnx import find_runtime as find_onnx
+from flockmq_agent.engine.runtimes.tflite import find_runtime
 
 
 @pytest.mark.long

@@ -12,7 +12,7 @@ import uvloop
 
 from bench.common.processes import Processes
 from bench.common.role import BenchRole
-from tests.agent.inference.engine.processes import children, wait_until
+from tests.agent.engine.processes import children, wait_until
 from tests.support.waiting import DEADLINE_S
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from bench.benchmarks import models
 from bench.models.tflite_file import DENSE, LARGEST, Moved, convolutions, dense
-from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+from flockmq_agent.engine.runtimes.tflite import find_runtime
 
 
 def namespace():

@@ -6,7 +6,7 @@ import pytest
 from bench.common.processes import BenchFailed
 from bench.models.mobilenet_file import mobilenet_v2
 from bench.radio import namespaces
-from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+from flockmq_agent.engine.runtimes.tflite import find_runtime
 
 placement = pytest.importorskip("bench.benchmarks.placement", reason="it needs OpenCV")
 

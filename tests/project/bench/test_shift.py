@@ -8,7 +8,7 @@ from bench.benchmarks.shift import run
 from bench.common.processes import BenchFailed
 from bench.shift.people import People
 from bench.shift.surges import Surges
-from tests.agent.optional.cameras.pinhole import Pinhole
+from tests.features.cameras.pinhole import Pinhole
 from tests.project.bench.recordings import write
 
 

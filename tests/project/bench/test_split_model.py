@@ -9,7 +9,7 @@ from bench.city.real_junction import count_differing
 from bench.city.split_model import frame_at, model_file, run_whole
 from bench.city.split_roles import Forecast
 from bench.radio import namespaces
-from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+from flockmq_agent.engine.runtimes.tflite import find_runtime
 
 
 @pytest.mark.slow

@@ -11,15 +11,15 @@ import msgspec
 import pytest
 from rich.console import Console
 
+from flockmq.cli.commands.status.summary import render
+from flockmq.cli.connection.connect import Target
+from flockmq.device import Device
 from flockmq.examples.occupancy_features import OccupancyFeatures
-from flockmq_agent.cli.commands.status.summary import render
-from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.core.signed_documents.retained import fetch_retained
-from flockmq_agent.device import Device
-from flockmq_agent.inference.models.manifest import encode_manifest, manifest_from_draft
-from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.models.manifest import encode_manifest, manifest_from_draft
+from flockmq_agent.models.packages.package import read_package
 from flockmq_broker.security.signing.model_envelope import write_envelope
 from tests.support.paths import DATA
 from tests.support.program import device as running_device

@@ -9,9 +9,9 @@ import tomllib
 
 import pytest
 
+from flockmq.features.mqtt_sensors.sensor import make
 from flockmq.testing import LocalFleet
-from flockmq_agent.sensors.mqtt.sensor import make
-from tests.agent.sensors.floor.devices import places, problems, scanning
+from tests.features.floor_tracker.devices import places, problems, scanning
 from tests.project.docs.pages import blocks
 from tests.project.docs.products import (
     FRIGATE,

@@ -9,11 +9,11 @@ import re
 import msgspec
 import pytest
 
+from flockmq.device import Device
+from flockmq.features.sites.messages import SubscriptionInterest
 from flockmq.fleet import Fleet
 from flockmq_agent.contract import limits
 from flockmq_agent.contract.messages import CLASSES, decode
-from flockmq_agent.device import Device
-from flockmq_agent.optional.sites.messages import SubscriptionInterest
 from flockmq_agent.world.kinds.registry import read_operation
 from flockmq_broker.node.reservations import TopicReservation
 from flockmq_broker.optional.bridge.election.announcements import GatewayAnnouncement

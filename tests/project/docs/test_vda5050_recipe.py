@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq.testing import LocalFleet
-from tests.agent.sensors.floor.devices import places, send, thing
+from tests.features.floor_tracker.devices import places, send, thing
 from tests.project.docs.products import VEHICLE, collected, recipe
 from tests.support.waiting import DEADLINE_S, until
 

@@ -1,5 +1,5 @@
 """Shared by the tests of boards: the stand-in for libedgetpu."""
 
-from tests.agent.inference.engine.stub_tpu import library
+from tests.agent.engine.stub_tpu import library
 
 __all__ = ["library"]

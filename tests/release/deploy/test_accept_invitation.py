@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from flockmq_agent.cli.board.installer_steps import enrol
+from flockmq.cli.board.installer_steps import enrol
 from flockmq_agent.core.config.device_config import load
 from flockmq_broker.security.authority.enrolment import make_code, read_code
 from tests.support.paths import ROOT
@@ -60,7 +60,7 @@ def test_mistakes_are_named_and_leave_the_invitation_open(invitation, tmp_path):
 def store(saved):
     """Run the installer's function that stores an invitation, in the folder of that file."""
     installer = (ROOT / "deploy/pi/install").read_text().rpartition('\nmain "$@"')[0]
-    step = f"{sys.executable} -m flockmq_agent.cli.board.installer_steps enrol"
+    step = f"{sys.executable} -m flockmq.cli.board.installer_steps enrol"
     script = f"{installer}\nINVITATION={saved.name}; run_step() {{ {step}; }}; store_invitation ."
     return subprocess.run(
         ["bash", "-c", script], cwd=saved.parent, capture_output=True, text=True, timeout=DEADLINE_S, check=False

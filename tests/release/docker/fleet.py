@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from flockmq_agent.optional.junctions.demo.plan import DEVICES
+from flockmq.cli.apps.city.plan import DEVICES
 from tests.support.paths import ROOT
 
 FOLDER = ROOT / "deploy" / "compose"

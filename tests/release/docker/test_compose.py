@@ -9,8 +9,8 @@ import urllib.request
 
 import pytest
 
+from flockmq.cli.apps.city.plan import DEVICES
 from flockmq.version import source_version
-from flockmq_agent.optional.junctions.demo.plan import DEVICES
 from tests.release.docker.fleet import (
     DEADLINE_S,
     ROOT,

@@ -14,10 +14,10 @@ import pytest
 import yaml
 from msgspec.structs import replace
 
+from flockmq.cli.apps.city.plan import DEVICES, LINKS, SITE, fleet_plan
+from flockmq.features.junctions.city_map import PLAN
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.inference.models.packages.package_folder import PackageFolder
-from flockmq_agent.optional.junctions.city_map import PLAN
-from flockmq_agent.optional.junctions.demo.plan import DEVICES, LINKS, SITE, fleet_plan
+from flockmq_agent.models.packages.package_folder import PackageFolder
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.identity.member import Role, WallClockReading

@@ -135,7 +135,7 @@ def reader(tmp_path, monkeypatch):
 def test_folder_without_a_clone_says_how_to_get_the_image(tmp_path, monkeypatch):
     if reason := why_docker_is_unusable():
         pytest.skip(reason)
-    monkeypatch.setattr("flockmq_agent.apps.swarm.template.find_clone", lambda: None)
+    monkeypatch.setattr("flockmq.cli.apps.swarm.template.find_clone", lambda: None)
     monkeypatch.delenv("FLOCKMQ_CLONE", raising=False)
     output_of("swarm", "new", tmp_path)
     message = Reader(tmp_path, "").shell("docker compose config 2>&1", check=False)

@@ -1,1 +1,1 @@
-"""The data files of `optional/junctions`. They stay here, since released Compose files and manuals name them."""
+"""The data files of `features/junctions`. They stay here, since released Compose files and manuals name them."""

@@ -1,7 +1,7 @@
 """The reading of a road junction, which is the only reading whose fields the topic contract defines.
 
 Devices of every release reject a reading that has all these fields with invalid values (topics.md), so the type belongs
-to the contract. The application that uses it is `optional/junctions`.
+to the contract. The application that uses it is `features/junctions`.
 """
 
 from collections.abc import Mapping

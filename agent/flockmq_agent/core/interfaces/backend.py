@@ -74,7 +74,7 @@ class InferenceError(Exception):
     │   ├── UnknownCategoryError
     │   └── OutputNotFinite
     ├── RuntimeUnavailable   no runtime of this kind works on this machine
-    └── (inference/engine/results.py) WorkerLost, NoModel, Busy, InputRefused
+    └── (engine/results.py) WorkerLost, NoModel, Busy, InputRefused
     """
 
     def __init__(self, reason: str) -> None:

@@ -1,4 +1,4 @@
-"""The interface through which programs and sensors run the fleet's models. `optional/offloading/` implements it."""
+"""The interface through which programs and sensors run the fleet's models. `features/offloading/` implements it."""
 
 from __future__ import annotations
 

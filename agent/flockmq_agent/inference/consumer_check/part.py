@@ -24,8 +24,8 @@ from flockmq_agent.core.parts.protocols import HasInputPaths
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.problems.problem_list import problem_of
 from flockmq_agent.inference.consumers import Consumers, describe_lack, paths_in
-from flockmq_agent.inference.models.class_mapping import ClassMapping, class_mapping
-from flockmq_agent.inference.models.published_models import PublishedModels
+from flockmq_agent.models.class_mapping import ClassMapping, class_mapping
+from flockmq_agent.models.published_models import PublishedModels
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.parts.base import Listeners
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.inference.models.manifest import Manifest
+    from flockmq_agent.models.manifest import Manifest
 
 _Advisers: TypeAlias = set[tuple[str, tuple[str, ...]]]
 """Pairs of a model, and the teacher or the experts that some device asks beside it."""

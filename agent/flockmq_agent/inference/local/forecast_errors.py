@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.core.interfaces.features import Judge
-from flockmq_agent.inference.engine.results import Stream
-from flockmq_agent.inference.engine.tensors.recorded_inputs import copy_input, restore_input
+from flockmq_agent.engine.results import Stream
+from flockmq_agent.engine.tensors.recorded_inputs import copy_input, restore_input
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from flockmq_agent.inference.models.manifest import Variant
-    from flockmq_agent.inference.models.rollout.follower import ModelFollower
+    from flockmq_agent.models.manifest import Variant
+    from flockmq_agent.models.rollout.follower import ModelFollower
 
 ERROR_MAX: Final = 1e30
 """Errors from this size on are ignored: a sensor without a value may report the largest possible number."""

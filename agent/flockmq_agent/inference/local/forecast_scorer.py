@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.local.input_adapter import Trigger
     from flockmq_agent.inference.loop import Decision
-    from flockmq_agent.inference.models.rollout.follower import ModelFollower
+    from flockmq_agent.models.rollout.follower import ModelFollower
 
 logger = get_logger(__name__)
 

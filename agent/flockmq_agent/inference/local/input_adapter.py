@@ -15,11 +15,11 @@ import numpy as np
 
 from flockmq_agent.core.interfaces.features import FitsModel, HearsMessages
 from flockmq_agent.core.interfaces.sensor import Observation
-from flockmq_agent.inference.engine.results import InputRefused
-from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
+from flockmq_agent.engine.results import InputRefused
+from flockmq_agent.engine.tensors.named_arrays import NamedInputs, arrays_of
 from flockmq_agent.inference.local.local_topics import is_new_reading
 from flockmq_agent.inference.local.reading_ids import id_in, id_of
-from flockmq_agent.inference.models.rollout.input_fit import (
+from flockmq_agent.models.rollout.input_fit import (
     InputFit,
     InputKeys,
 )
@@ -35,9 +35,9 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.events import BatchEvent
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.core.problems.finding import ProblemFinding
-    from flockmq_agent.inference.engine.input_age import InputAge
-    from flockmq_agent.inference.engine.results import ModelInfo
-    from flockmq_agent.inference.engine.tensors.picture_tensor import PictureAtSize
+    from flockmq_agent.engine.input_age import InputAge
+    from flockmq_agent.engine.results import ModelInfo
+    from flockmq_agent.engine.tensors.picture_tensor import PictureAtSize
     from flockmq_agent.inference.local.picture_input import PictureSource
     from flockmq_agent.world.evidence.deadline import Deadline
     from flockmq_agent.world.evidence.floor_basis import FloorBasis

@@ -1,4 +1,4 @@
-"""What a device and the publisher of its results need of the learner in `optional/learning/`."""
+"""What a device and the publisher of its results need of the learner in `features/learning/`."""
 
 from typing import Any, NamedTuple, Protocol
 

@@ -1,6 +1,6 @@
 """An input that takes pictures: it gives the newest one the layout and the scaling that the model needs.
 
-`optional/cameras/model_pictures/` captures, decodes and resizes the pictures.
+`features/cameras/model_pictures/` captures, decodes and resizes the pictures.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.typed_values import whole_numbers
 from flockmq_agent.core.config.error_messages import ValidationExplainer
 from flockmq_agent.core.config.tables.inputs import PICTURE_TABLES, ObjectsInput
-from flockmq_agent.inference.engine.results import InputIncomplete, InputRefused
-from flockmq_agent.inference.engine.tensors.image_input import picture_layout
-from flockmq_agent.inference.engine.tensors.picture_tensor import (
+from flockmq_agent.engine.results import InputIncomplete, InputRefused
+from flockmq_agent.engine.tensors.image_input import picture_layout
+from flockmq_agent.engine.tensors.picture_tensor import (
     Original,
     picture_as_input,
     says_how_to_scale,
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import DetectedObject
     from flockmq_agent.core.config.tables.inputs import CameraInput, PicturesInput
     from flockmq_agent.core.interfaces.backend import Array, TensorInfo
-    from flockmq_agent.inference.engine.tensors.image_input import PictureLayout
+    from flockmq_agent.engine.tensors.image_input import PictureLayout
 
 FRAME_KEYS: Final = ("resolution", "rotate", "crop", "masks", "delay_ms")
 """The keys that change what a frame shows, or its time."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.core.parts.events import BatchEvent
-from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.engine.results import InputRefused
 from flockmq_agent.inference.local.input_adapter import Trigger
 from flockmq_agent.inference.local.reading_queue import STREAM_QUEUE
 from flockmq_agent.inference.loop_counters import DropCause
@@ -15,7 +15,7 @@ from flockmq_broker.api.topics import READING_MS
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.events import LateReadingsEvent, ReadingsDroppedEvent
-    from flockmq_agent.inference.engine.failover_client import FailoverClient
+    from flockmq_agent.engine.failover_client import FailoverClient
     from flockmq_agent.inference.local.input_adapter import InputAdapter
     from flockmq_agent.inference.local.reading_queue import ReadingQueue
     from flockmq_agent.inference.local.version_checks import VersionChecks

@@ -14,7 +14,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.inference.engine.results import InputIncomplete
+from flockmq_agent.engine.results import InputIncomplete
 from flockmq_agent.inference.local.windows import RUN_AT_SENSOR
 from flockmq_agent.inference.loop_counters import DropCause
 from flockmq_broker.api.topics import READING_MS
@@ -22,7 +22,7 @@ from flockmq_broker.api.topics import READING_MS
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from flockmq_agent.inference.engine.limits import LoopLimits
+    from flockmq_agent.engine.limits import LoopLimits
     from flockmq_agent.inference.local.input_adapter import Trigger
     from flockmq_agent.inference.loop_counters import LoopStatistics
 

@@ -9,15 +9,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from flockmq_agent.inference.engine.results import Provenance
-from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs
+from flockmq_agent.engine.results import Provenance
+from flockmq_agent.engine.tensors.named_arrays import NamedInputs
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_agent.inference.engine.loop_client import LoopClient
-    from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo
-    from flockmq_agent.inference.models.rollout.follower import ModelFollower
+    from flockmq_agent.engine.loop_client import LoopClient
+    from flockmq_agent.engine.results import InferenceResult, ModelInfo
+    from flockmq_agent.models.rollout.follower import ModelFollower
 
 
 class _Cached(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_agent.inference.engine.tensors.outputs import published_outputs
+from flockmq_agent.engine.tensors.outputs import published_outputs
 from flockmq_agent.inference.local.object_results import ObjectResults
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.inference.engine.tensors.named_arrays import (
+from flockmq_agent.engine.tensors.named_arrays import (
     describe_saturation,
     match_keras_name,
 )
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import Array
-    from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.engine.results import ModelInfo
 
 LASTING_S: Final = 5.0
 """Time for which inputs must saturate before that is a problem. An estimate."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.inference.engine.tensors.named_arrays import match_keys
+from flockmq_agent.engine.tensors.named_arrays import match_keys
 from flockmq_agent.inference.local.field_inputs import LatestValue
 from flockmq_agent.inference.local.floor_inputs import FloorSource, FloorValue
 from flockmq_agent.inference.local.picture_input import PictureSource

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 
 from flockmq_agent.core.interfaces.features import FollowsValues, MeasuresOutcome
-from flockmq_agent.inference.engine.input_age import InputAge
-from flockmq_agent.inference.engine.results import InputRefused
-from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
+from flockmq_agent.engine.input_age import InputAge
+from flockmq_agent.engine.results import InputRefused
+from flockmq_agent.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.input_adapter import FilledInput, InputAdapter, Trigger
-from flockmq_agent.inference.models.rollout.input_fit import (
+from flockmq_agent.models.rollout.input_fit import (
     FITS,
     UNKNOWN,
     WRONG_SHAPE,
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.interfaces.features import Features, GivesInputs
     from flockmq_agent.core.interfaces.sensor import Observation
-    from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.engine.results import ModelInfo
     from flockmq_agent.inference.local.input_adapter import AdapterContext
     from flockmq_agent.world.evidence.deadline import Deadline
     from flockmq_agent.world.evidence.own_sources import OwnSources

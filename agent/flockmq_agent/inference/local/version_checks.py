@@ -5,15 +5,15 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from flockmq_agent.inference.models.rollout.input_fit import FITS, InputFit
+from flockmq_agent.models.rollout.input_fit import FITS, InputFit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from flockmq_agent.core.interfaces.backend import TensorInfo
+    from flockmq_agent.engine.failover_client import FailoverClient
+    from flockmq_agent.engine.results import ModelInfo
     from flockmq_agent.inference.consumers import Consumers
-    from flockmq_agent.inference.engine.failover_client import FailoverClient
-    from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.local.input_adapter import InputAdapter
 
 

@@ -3,7 +3,7 @@
 An entry names an observer or a reading, and only the messages that arrive tell which. An observer is judged by its last
 scan, not by its device's heartbeats: a device whose camera hangs is alive. Likewise, a reading with a failed
 measurement in any field renews nothing, since an entry does not say which of its fields matter. Neither scans nor
-readings count while their camera is blind (`optional/cameras/sight/blindness.py`).
+readings count while their camera is blind (`features/cameras/sight/blindness.py`).
 """
 
 from __future__ import annotations

@@ -5,16 +5,16 @@ import json
 import pytest
 from msgspec import inspect
 
-from flockmq_agent.cli.connection.defaults import use_defaults
-from flockmq_agent.cli.output.text import print_json
+from flockmq.cli.connection.defaults import use_defaults
+from flockmq.cli.output.text import print_json
+from flockmq.features.cameras import sensor as camera
+from flockmq.features.mqtt_sensors import sensor as mqtt
+from flockmq.features.mqtt_sensors.mappings.options import MappingOptions, read_position_options
 from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.core.config.device_config import Config, load
 from flockmq_agent.core.config.tables.inputs import CameraInput, PicturesInput
 from flockmq_agent.inference.local.picture_input import PictureSource
-from flockmq_agent.inference.models.packing.case_file import read_cases
-from flockmq_agent.optional.cameras import sensor as camera
-from flockmq_agent.optional.mappings.options import MappingOptions, read_position_options
-from flockmq_agent.sensors.mqtt import sensor as mqtt
+from flockmq_agent.models.packing.case_file import read_cases
 from tests.agent.core.config.device_toml import written
 from tests.support.program import assert_one_line, run_cli
 

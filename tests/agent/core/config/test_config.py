@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from flockmq_agent.cli.commands.doctor.checks import findings
+from flockmq.cli.commands.doctor.checks import findings
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from flockmq_broker.base.errors import SecretUnusable

@@ -30,8 +30,8 @@ def test_module_beside_device_toml_is_found(tmp_path):
         ("no_such_module_at_all:make", "put the module beside device.toml"),
         ("my_sensor.py:make", "is a file name; specify the module: my_sensor:make"),
         ("./sensors/gas.py:make", "specify the module: sensors.gas:make"),
-        ("flockmq_agent.optional.junctions.sensor:mak", "has no callable mak"),
-        ("flockmq_agent.optional.junctions.sensor:APPROACHES", "has no callable"),
+        ("flockmq.features.junctions.sensor:mak", "has no callable mak"),
+        ("flockmq.features.junctions.sensor:APPROACHES", "has no callable"),
     ],
 )
 def test_missing_factory_is_explained(factory, reason):

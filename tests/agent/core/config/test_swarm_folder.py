@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from flockmq_agent.cli.commands.fleet.new_config import write_config
+from flockmq.cli.commands.fleet.new_config import write_config
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from tests.support.paths import ROOT

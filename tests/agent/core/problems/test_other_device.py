@@ -2,13 +2,13 @@
 
 import pytest
 
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
     Config,
     NeighbourConfig,
     SensorConfig,
 )
-from flockmq_agent.device import Device
 from tests.support.waiting import until
 
 EYE = "tests.agent.device.several_sensors:Eye"

@@ -12,10 +12,10 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from flockmq_agent.cli.commands.status.summary import render
-from flockmq_agent.cli.commands.status.watch.layout import as_text
-from flockmq_agent.cli.commands.status.watch.tables import sheets
-from flockmq_agent.cli.commands.status.watch.view_model import build_overview
+from flockmq.cli.commands.status.summary import render
+from flockmq.cli.commands.status.watch.layout import as_text
+from flockmq.cli.commands.status.watch.tables import sheets
+from flockmq.cli.commands.status.watch.view_model import build_overview
 from flockmq_agent.contract import messages
 from flockmq_agent.contract.payloads.problem import Problem
 from flockmq_agent.core.problems.device_problems import DeviceProblems
@@ -23,8 +23,8 @@ from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.world.reducer import World
 from flockmq_broker.security.identity.tls import explain
 from flockmq_broker.topics import topic_names
-from tests.agent.http.page.scripts import run_script
 from tests.agent.world.world_inputs import SITE, WALL_MS, S, clock, delivered, heartbeat, status
+from tests.features.http.page.scripts import run_script
 
 BEGIN_NS, NOW_NS = 1_000 * S, 1_200 * S
 PROGRAM = """

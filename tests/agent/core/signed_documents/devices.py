@@ -2,8 +2,8 @@
 
 import contextlib
 
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, NeighbourConfig, TlsConfig
-from flockmq_agent.device import Device
 
 
 @contextlib.asynccontextmanager

@@ -1,11 +1,11 @@
 """A version that new devices will soon refuse is announced, like a certificate."""
 
-from flockmq_agent.inference.models.manifest import encode_manifest, manifest_from_draft
+from flockmq_agent.models.manifest import encode_manifest, manifest_from_draft
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.signing.model_envelope import write_envelope
-from tests.agent.inference.models.devices import one, running
-from tests.agent.inference.models.follow import SITE, good, payload
+from tests.agent.models.devices import one, running
+from tests.agent.models.follow import SITE, good, payload
 from tests.support.waiting import until
 
 

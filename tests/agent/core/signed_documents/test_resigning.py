@@ -14,8 +14,8 @@ from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.fleet.settings.setting import Setting
-from flockmq_agent.inference.models.manifest import encode_manifest
-from flockmq_agent.inference.models.publishing.node_access import NodeAccess
+from flockmq_agent.models.manifest import encode_manifest
+from flockmq_agent.models.publishing.node_access import NodeAccess
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.folder import CERTIFICATE_FILE
 from flockmq_broker.security.identity.member import DAY_MS, Role
@@ -23,7 +23,7 @@ from flockmq_broker.security.signing.model_envelope import KEYS_MAX
 from flockmq_broker.security.signing.model_key import ModelKey
 from flockmq_broker.services.credentials import pem_payload
 from tests.agent.core.signed_documents.devices import running
-from tests.agent.inference.models.manifests import manifest
+from tests.agent.models.manifests import manifest
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.waiting import until
 

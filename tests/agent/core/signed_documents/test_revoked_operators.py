@@ -18,15 +18,15 @@ from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.fleet.settings.setting import Setting
-from flockmq_agent.inference.models.manifest import encode_manifest
-from flockmq_agent.inference.models.publishing.node_access import NodeAccess
+from flockmq_agent.models.manifest import encode_manifest
+from flockmq_agent.models.publishing.node_access import NodeAccess
 from flockmq_agent.world.reducer import World
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.services.credentials import pem_payload
 from flockmq_broker.topics.contract import COUNTER_MAX
 from tests.agent.core.signed_documents.devices import running
-from tests.agent.inference.models.manifests import manifest
+from tests.agent.models.manifests import manifest
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.waiting import until
 

@@ -8,14 +8,14 @@ import aiohttp
 import aiomqtt
 import pytest
 
+from flockmq.features.http.page.topics import TopicTree
 from flockmq.testing import LocalFleet, run
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.contract.payloads.floor import Coverage, TrackReport
-from flockmq_agent.http.page.topics import TopicTree
 from flockmq_agent.world.floor.ground import EVERYWHERE, Need
 from flockmq_agent.world.summaries.agreement import shared_digest
-from tests.agent.optional.hall.commands.robots import controller, curve_settings
 from tests.agent.world.floor_messages import thing
+from tests.features.hall.commands.robots import controller, curve_settings
 
 FAR, NEAR = "flock/v1/home/tracks/far/door", "flock/v1/home/tracks/near/door"
 POSE, SPEED = "flock/v1/home/sensor/far/pose", "robots/far/speed"

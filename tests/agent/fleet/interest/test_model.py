@@ -5,8 +5,8 @@ import json
 import pytest
 
 from flockmq.testing import LocalFleet
-from tests.agent.fleet.history.stopping import CAMERA
-from tests.agent.optional.hall.commands import robots
+from tests.features.hall.commands import robots
+from tests.features.history.stopping import CAMERA
 from tests.support.waiting import until
 
 YARD = {"observers": {"door": {"covers": [[30, -6], [40, -6], [40, 6], [30, 6]]}}}

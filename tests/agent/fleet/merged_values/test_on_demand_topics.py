@@ -5,9 +5,9 @@ import json
 
 import pytest
 
+from flockmq.features.http.page.limits import LOOKING_NS
+from flockmq.features.http.page.topics import TopicTree
 from flockmq.testing import LocalFleet, until
-from flockmq_agent.http.page.limits import LOOKING_NS
-from flockmq_agent.http.page.topics import TopicTree
 
 pytestmark = pytest.mark.virtual_time
 

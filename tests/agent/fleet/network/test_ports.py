@@ -8,7 +8,7 @@ import tomllib
 import pytest
 
 from flockmq import ConfigError, Device, PortInUse, load_config
-from flockmq_agent.cli.commands.fleet.new_config import write_config
+from flockmq.cli.commands.fleet.new_config import write_config
 from flockmq_agent.fleet.network import ports
 from flockmq_agent.fleet.network.embedded_amqtt import part
 from flockmq_agent.fleet.network.embedded_amqtt.settings import read_settings

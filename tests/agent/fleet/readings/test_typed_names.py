@@ -6,8 +6,8 @@ import time
 
 import pytest
 
+from flockmq.features.history.part import HistoryPart
 from flockmq_agent.core.interfaces.sensor import Observation
-from flockmq_agent.fleet.history.part import HistoryPart
 from flockmq_agent.sensors.part import SensorsPart
 from tests.agent.operations.swarm import merged, swarm
 

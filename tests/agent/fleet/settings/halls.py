@@ -4,7 +4,7 @@ import json
 
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
-from flockmq_agent.inference.models.publishing.node_access import NodeAccess
+from flockmq_agent.models.publishing.node_access import NodeAccess
 
 HALL = "flockmq-hall-map"
 

@@ -8,12 +8,12 @@ import msgspec
 import pytest
 
 import flockmq
+from flockmq.cli.commands.hall.hall import _toml_lines, read_hall
 from flockmq.testing import LocalFleet, until
 from flockmq_agent.contract.errors import SettingError
 from flockmq_agent.contract.payloads.hall import hall_setting
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.setting import Setting, check_name
-from flockmq_agent.optional.hall.cli.plan.hall import _toml_lines, read_hall
 from flockmq_broker.api.security import write_envelope
 from tests.agent.fleet.settings.halls import HALL, SHELF, WALLS, box, set_to
 from tests.support.program import poll_until

@@ -7,8 +7,8 @@ import shutil
 
 import pytest
 
-from tests.agent.optional.sites.certified import broker, issue, start
 from tests.broker.optional.bridge.brokers import needs_mosquitto, needs_nats
+from tests.features.sites.certified import broker, issue, start
 from tests.support.program import (
     assert_one_line,
     device,

@@ -7,15 +7,15 @@ from collections import defaultdict
 
 import pytest
 
+from flockmq.device import Device
 from flockmq.testing import LocalFleet, network
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import DAY_MS, Role
 from flockmq_broker.services.credentials import pem_payload
 from tests.agent.fleet.stop_signal.robots import GO, STOP, causes, order
-from tests.agent.optional.hall.commands.robots import curve_settings
 from tests.broker.security.identity.fleet import FleetIdentities
+from tests.features.hall.commands.robots import curve_settings
 from tests.support.waiting import until
 
 ORDERS = "flock/v1/home/unconfirmed-setting/#"

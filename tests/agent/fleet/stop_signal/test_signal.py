@@ -4,10 +4,10 @@ import json
 
 import pytest
 
+from flockmq.device import Device
 from flockmq_agent.contract.local_topics import STOP_TOPIC
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.parts.events import StopEvent
-from flockmq_agent.device import Device
 from flockmq_agent.fleet.stop_signal.permit import STOPPED
 from tests.agent.fleet.stop_signal.robots import order
 

@@ -13,7 +13,7 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_agent.fleet.settings import publishing
 from tests.agent.fleet.stop_signal.robots import GO, STOP, order
-from tests.agent.optional.hall.commands.robots import curve_settings
+from tests.features.hall.commands.robots import curve_settings
 
 NAMES = "r1", "r2", "r3"
 STEPS = 14

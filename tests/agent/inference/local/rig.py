@@ -17,11 +17,11 @@ from flockmq_agent.core.config.tables.models import ModelConfig
 from flockmq_agent.core.interfaces.backend import StateKind, TensorInfo
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.core.parts.events import BatchEvent
+from flockmq_agent.engine.results import InferenceResult, ModelInfo, Stream
+from flockmq_agent.engine.tensors.named_arrays import NamedInputs, arrays_of
 from flockmq_agent.inference.consumers import Consumers
-from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, Stream
-from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
 from flockmq_agent.inference.local import field_inputs, pipeline
-from flockmq_agent.inference.models.rollout.follower import ModelFollower
+from flockmq_agent.models.rollout.follower import ModelFollower
 from flockmq_agent.world.reducer import World
 from tests.agent.world.world_inputs import SITE, clock, measurement
 

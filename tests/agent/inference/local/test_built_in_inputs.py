@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq_agent.core.parts.events import DecisionEvent, NoResultEvent, ResultEvent
-from flockmq_agent.inference.engine.tensors.picture_tensor import Original
+from flockmq_agent.engine.tensors.picture_tensor import Original
 from flockmq_agent.inference.local.built_in_inputs import SHARED_STATE_INTERVAL_S
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX

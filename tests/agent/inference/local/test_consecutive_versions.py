@@ -10,7 +10,7 @@ from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.problems.problem_list import ProblemList
 from flockmq_agent.core.reports.fields import DeviceReport
-from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs
+from flockmq_agent.engine.tensors.named_arrays import NamedInputs
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.inference.local.input_adapter import Trigger
 from flockmq_agent.inference.local.user_features import COMPARISONS_MAX

@@ -18,9 +18,9 @@ from flockmq_agent.core.parts.events import (
     ResultEvent,
 )
 from flockmq_agent.core.reports.fields import ModelState, WorkerStatus
-from flockmq_agent.inference.engine.edge_tpu.ownership import TpuPriority
-from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuPreference
-from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY
+from flockmq_agent.engine.edge_tpu.ownership import TpuPriority
+from flockmq_agent.engine.edge_tpu.runner import EdgeTpuPreference
+from flockmq_agent.engine.runtimes.edgetpu import LIBRARY
 from flockmq_agent.inference.local.pipeline import PUBLISHED_WITHIN_S
 from flockmq_agent.inference.local.reading_intake import BACKLOG_MIN
 from flockmq_agent.inference.local.reading_queue import STREAM_QUEUE
@@ -276,7 +276,7 @@ async def test_saturated_input_of_a_quantised_model_is_a_problem_while_it_lasts(
 async def test_output_that_is_too_large_to_publish_is_a_problem_unless_it_is_for_learning(
     learns, monkeypatch
 ):
-    monkeypatch.setattr("flockmq_agent.inference.engine.tensors.outputs.PUBLISHED_VALUES_MAX", 0)
+    monkeypatch.setattr("flockmq_agent.engine.tensors.outputs.PUBLISHED_VALUES_MAX", 0)
     async with Rig() as rig:
         if learns:
             rig.own.publisher.label_with(None)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.agent.inference.models.follow import DENSE
 from tests.agent.inference.workbench import MODEL, Workbench
+from tests.agent.models.follow import DENSE
 
 ROBOT = '[floor]\npose = "pose"\n'
 NEAREST = 'inputs.x = { nearest = 2, of = ["x", "y"] }\n'

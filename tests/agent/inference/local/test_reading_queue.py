@@ -3,8 +3,8 @@
 import pytest
 
 from flockmq_agent.core.interfaces.sensor import Observation
-from flockmq_agent.inference.engine.limits import LoopLimits
-from flockmq_agent.inference.engine.results import InputIncomplete
+from flockmq_agent.engine.limits import LoopLimits
+from flockmq_agent.engine.results import InputIncomplete
 from flockmq_agent.inference.local.input_adapter import Trigger
 from flockmq_agent.inference.local.reading_queue import QUEUE_BYTES_MAX, RECENT_NS, ReadingQueue
 from flockmq_agent.inference.loop_counters import LoopStatistics

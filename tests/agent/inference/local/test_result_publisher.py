@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from flockmq_agent.contract.messages import DetectedObject
-from flockmq_agent.inference.engine.results import Provenance
+from flockmq_agent.engine.results import Provenance
 from flockmq_broker.api.errors import Refused
 from tests.agent.inference.local.rig import OUTPUT, Rig, fields, model
 
@@ -86,7 +86,7 @@ async def test_single_class_is_reported_as_best_from_a_score_of_one_half(score, 
 
 
 async def test_results_without_their_output_are_counted_and_logged_by_version(monkeypatch, caplog):
-    monkeypatch.setattr("flockmq_agent.inference.engine.tensors.outputs.PUBLISHED_VALUES_MAX", 0)
+    monkeypatch.setattr("flockmq_agent.engine.tensors.outputs.PUBLISHED_VALUES_MAX", 0)
     async with Rig(queue=5) as rig:
         for version in "12":
             rig.activate(model(), version)
@@ -96,7 +96,7 @@ async def test_results_without_their_output_are_counted_and_logged_by_version(mo
 
 
 async def test_other_objects_take_their_room_from_the_outputs(monkeypatch):
-    monkeypatch.setattr("flockmq_agent.inference.engine.tensors.outputs.OUTPUTS_BYTES_MAX", 50)
+    monkeypatch.setattr("flockmq_agent.engine.tensors.outputs.OUTPUTS_BYTES_MAX", 50)
     async with Rig(fields({"objects": "door"}), BIRDS) as rig:
         rig.own.note_objects(frozenset("ab"), repeats=False)
         for name in "ab":

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq_agent.core.interfaces.backend import TensorInfo
-from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.engine.results import InputRefused
 from flockmq_agent.inference.local.outages import Outages
 from flockmq_agent.inference.local.windows import (
     LastReadings,

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
+from flockmq.features.http.page.floor_records import FloorSources, object_record
 from flockmq_agent.core.parts.events import StopEvent
-from flockmq_agent.http.page.floor_records import FloorSources, object_record
-from tests.agent.http.page.pages import finished
 from tests.agent.operations.swarm import merged, swarm
-from tests.agent.sensors.floor.team import ROBOT, publish_pose, rows, stand
+from tests.features.floor_tracker.team import ROBOT, publish_pose, rows, stand
+from tests.features.http.page.pages import finished
 
 pytestmark = pytest.mark.virtual_time
 

@@ -12,11 +12,11 @@ from functools import partial
 import pytest
 
 import flockmq
+from flockmq.cli.connection.device_client import DeviceClient
 from flockmq.testing import LocalFleet, until
-from flockmq_agent.cli.connection.device_client import DeviceClient
 from flockmq_agent.sensors.floor.part import ANSWER_S, FloorPart
-from tests.agent.sensors.floor.devices import places, scanning, send, thing
-from tests.agent.sensors.floor.simulation import HALL, box
+from tests.features.floor_tracker.devices import places, scanning, send, thing
+from tests.features.floor_tracker.simulation import HALL, box
 from tests.support.program import output_of, run_cli
 from tests.support.waiting import DEADLINE_S
 
@@ -165,7 +165,7 @@ async def test_status_shows_objects_with_coordinates_and_zones(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize(("scan", "cause"), [(None, "no scan"), (b"{", "lidar has failed")])
 async def test_status_check_fails_for_a_hung_or_blind_observer(tmp_path, monkeypatch, scan, cause):
-    monkeypatch.setattr("flockmq_agent.sensors.floor.scans.ScanSensor.ttl_ms", 1_000)
+    monkeypatch.setattr("flockmq.features.floor_tracker.scans.ScanSensor.ttl_ms", 1_000)
     async with watching(tmp_path, {}) as (device, program):
         program.cancel()
         check = partial(run_cli, "status", "--check", "-p", device.port)

@@ -12,8 +12,8 @@ from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.tables.floor import BodyConfig, FloorConfig
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.sensors.floor.poses import PoseHistory
-from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.world_inputs import S
+from tests.features.floor_tracker.simulation import box
 
 
 def history(*readings):

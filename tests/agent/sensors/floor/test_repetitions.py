@@ -5,7 +5,7 @@ import time
 import pytest
 
 from flockmq.testing import LocalFleet
-from tests.agent.sensors.floor.devices import problems, send
+from tests.features.floor_tracker.devices import problems, send
 
 
 @pytest.mark.virtual_time

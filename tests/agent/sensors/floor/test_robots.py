@@ -7,12 +7,12 @@ import time
 
 import pytest
 
+from flockmq.features.http.page.floor_records import FloorSources
 from flockmq.testing import LocalFleet, until
-from flockmq_agent.http.page.floor_records import FloorSources
 from flockmq_agent.world.floor.geometry import to_pose
 from flockmq_agent.world.floor.own_pose import body_id
-from tests.agent.http.page.pages import finished
-from tests.agent.sensors.floor.devices import places, problems, send, thing
+from tests.features.floor_tracker.devices import places, problems, send, thing
+from tests.features.http.page.pages import finished
 
 pytestmark = pytest.mark.virtual_time
 

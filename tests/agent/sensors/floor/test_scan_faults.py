@@ -10,7 +10,7 @@ from flockmq.testing import LocalFleet
 from flockmq_agent.contract.payloads.floor import Unplaced
 from flockmq_agent.core.interfaces.sensor import FloorDetection
 from flockmq_agent.world.floor.geometry import contains
-from tests.agent.sensors.floor.devices import Eyes, places, problems, send, thing
+from tests.features.floor_tracker.devices import Eyes, places, problems, send, thing
 
 pytestmark = pytest.mark.virtual_time
 

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from tests.agent.operations.swarm import swarm
-from tests.agent.sensors.floor.team import ROBOT, rows, stand
+from tests.features.floor_tracker.team import ROBOT, rows, stand
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 

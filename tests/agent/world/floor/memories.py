@@ -6,8 +6,8 @@ from flockmq_agent.contract.payloads.floor import Coverage, TrackReport
 from flockmq_agent.world.floor.index import Patch
 from flockmq_agent.world.floor.lost import LostObjects, Remembered
 from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
-from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.floor_messages import HALL, thing
+from tests.features.floor_tracker.simulation import box
 
 X, Y = 7.1, -4.1
 PERSON, WALKER = thing(1, X, Y), thing(1, X, Y, vx=1)

@@ -5,7 +5,6 @@ from msgspec.structs import replace
 
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.own_pose import OwnPose, body_id
-from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.floor.reports import (
     FRAME,
     NOW_NS,
@@ -16,6 +15,7 @@ from tests.agent.world.floor.reports import (
     world_of,
 )
 from tests.agent.world.world_inputs import S
+from tests.features.floor_tracker.simulation import box
 
 SEEN = track("1-a", 5, 7)
 HIDDEN = replace(SEEN, state="hidden", age_ms=800)

@@ -10,8 +10,8 @@ from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.ground import Sector, zone_ground
 from flockmq_agent.world.floor.hall import NO_HALL, Hall, Shelf
 from flockmq_agent.world.floor.raster import Window
-from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.floor.reports import FRAME, floor_of, layout, report, world_of
+from tests.features.floor_tracker.simulation import box
 
 
 def gaps_of(ground, outline, *blind):

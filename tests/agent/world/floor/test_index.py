@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flockmq.features.floor_tracker.landmarks import LANDMARKS_MAX
 from flockmq_agent.contract.payloads.floor import Coverage, Track
-from flockmq_agent.sensors.floor.landmarks import LANDMARKS_MAX
 from flockmq_agent.world.floor import view
 from flockmq_agent.world.floor.coverage import Views, survey
 from flockmq_agent.world.floor.ground import Need, Sector

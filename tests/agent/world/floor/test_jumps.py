@@ -9,15 +9,13 @@ from itertools import combinations
 import pytest
 from msgspec.structs import replace
 
+from flockmq.features.hall.lost_objects.part import _are_alike
 from flockmq.testing import run
-from flockmq_agent.optional.hall.lost_objects.part import _are_alike
 from flockmq_agent.world.floor.ground import Need, Sector
 from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.lost import MISS_NS
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.track_history import JUMPS_MAX
-from tests.agent.optional.hall.commands.drives import FULL, Drive
-from tests.agent.sensors.floor.simulation import HALL, Simulation
 from tests.agent.world.floor.memories import (
     GONE,
     HELD,
@@ -30,6 +28,8 @@ from tests.agent.world.floor.memories import (
     east_of,
 )
 from tests.agent.world.floor_messages import thing
+from tests.features.floor_tracker.simulation import HALL, Simulation
+from tests.features.hall.commands.drives import FULL, Drive
 
 AGE_NS = 500_000_000
 WATCHED = {"range_m": 4, "view_deg": 120, "kinds": ["person"], "reach": [[1, 0.2], [4, FULL]]}

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.floor import Coverage, Unplaced
 from flockmq_agent.world.floor.lost import LOST_MAX, MISS_NS, Remembered
-from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.floor.memories import (
     GONE,
     HELD,
@@ -21,6 +20,7 @@ from tests.agent.world.floor.memories import (
     east_of,
 )
 from tests.agent.world.floor_messages import HALL, thing
+from tests.features.floor_tracker.simulation import box
 
 
 @pytest.mark.parametrize(

@@ -2,8 +2,8 @@
 
 import pytest
 
-from flockmq_agent.optional.hall.decision.decide import Memory, Result, decide
-from flockmq_agent.optional.hall.decision.settings import Settings
+from flockmq.features.hall.decision.decide import Memory, Result, decide
+from flockmq.features.hall.decision.settings import Settings
 from flockmq_agent.world.evidence.deadline import NamedSources
 from flockmq_agent.world.evidence.floor_basis import FloorBasis
 

@@ -6,7 +6,7 @@ from flockmq_agent.contract.payloads.floor import Coverage, Unplaced
 from flockmq_agent.world.floor.coverage import Views, survey, watched_cells
 from flockmq_agent.world.floor.ground import zone_ground
 from flockmq_agent.world.floor.hall import NO_HALL
-from tests.agent.sensors.floor.simulation import box
+from tests.features.floor_tracker.simulation import box
 
 GROUND = zone_ground(box(0, 0, 6, 2), NO_HALL)
 WEST, MIDDLE, EAST = (Coverage(box(x, -1, x + 3, 3)) for x in (-1, 2, 5))

@@ -9,7 +9,7 @@ from flockmq_agent.contract.payloads.floor import POLYGON_POINTS_MAX
 from flockmq_agent.world.floor.geometry import contains, cross_product, from_pose, sides_of
 from flockmq_agent.world.floor.hall import Hall, Shelf
 from flockmq_agent.world.floor.visibility import Occluders
-from tests.agent.sensors.floor.simulation import box
+from tests.features.floor_tracker.simulation import box
 
 L_SHAPED_HALL = (-9, -9), (9, -9), (9, 3), (3, 3), (3, 9), (-9, 9)
 

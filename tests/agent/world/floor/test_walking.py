@@ -7,7 +7,7 @@ import pytest
 from flockmq_agent.world.floor.hall import NO_HALL, Hall, Shelf
 from flockmq_agent.world.floor.raster import Window
 from flockmq_agent.world.floor.walking import way_m, ways_from
-from tests.agent.sensors.floor.simulation import box
+from tests.features.floor_tracker.simulation import box
 
 X, Y = 41.5, -70.5
 

@@ -4,8 +4,8 @@ import pytest
 
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.world.floor.summary import zone_summary
-from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.floor.reports import floor_of, layout, report, track
+from tests.features.floor_tracker.simulation import box
 
 PRESS = box(0, 0, 4, 2)
 ALL, LEFT, RIGHT = box(-1, -1, 5, 3), box(-1, -1, 2, 3), box(2, -1, 5, 3)

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from flockmq_agent.cli.commands.status.world import read_world, render
-from flockmq_agent.http.page.fleet_view import FleetView
+from flockmq.cli.commands.status.world import read_world, render
+from flockmq.features.http.page.fleet_view import FleetView
 from flockmq_agent.world.kinds.base import SharedKind
 from flockmq_agent.world.kinds.registry import NAMED_KINDS
 from flockmq_agent.world.reducer import World

@@ -8,15 +8,15 @@ import orjson
 import pytest
 from rich.console import Console
 
-from flockmq_agent.cli.commands.status import world_fields
-from flockmq_agent.cli.commands.status.world import render
-from flockmq_agent.cli.commands.status.world import world as show_world
-from flockmq_agent.cli.commands.status.world_fields import WorldView
-from flockmq_agent.cli.connection.connect import Target
+from flockmq.cli.commands.status import world_fields
+from flockmq.cli.commands.status.world import render
+from flockmq.cli.commands.status.world import world as show_world
+from flockmq.cli.commands.status.world_fields import WorldView
+from flockmq.cli.connection.connect import Target
+from flockmq.device import Device
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.messages import CLASSES
 from flockmq_agent.core.config.device_config import BrokerConfig, Config
-from flockmq_agent.device import Device
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.summaries.current_values import current_values, world_report
 from tests.agent.world.world_inputs import (

@@ -4,14 +4,14 @@ import json
 
 import pytest
 
-from flockmq_agent.inference.models.manifest import encode_manifest
+from flockmq_agent.models.manifest import encode_manifest
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.signing.model_envelope import write_envelope
 from flockmq_broker.security.signing.model_key import ModelKey
 from flockmq_broker.topics.contract import COUNTER_MAX, delivery_policy
 from sim.network import WALL_MS
 from sim.publishing import grouped
-from tests.agent.inference.models.manifests import manifest
+from tests.agent.models.manifests import manifest
 from tests.broker.mesh.tagged_fleet import TaggedFleet
 
 TOPIC = "flock/v1/town/model/forecast"

@@ -8,19 +8,19 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_agent.cli.commands.trace.trace import trace
-from flockmq_agent.cli.connection.connect import Target
+from flockmq.cli.commands.trace.trace import trace
+from flockmq.cli.connection.connect import Target
+from flockmq.device import Device
 from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, SensorConfig, UsersConfig
-from flockmq_agent.device import Device
 from flockmq_broker.server.admission.topic_access import PUBLISH, RECEIVE, TopicAccess
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.topics.topic_names import call_topic, reply_topic
 from flockmq_broker.topics.trace_messages import CALL, SERVICE
-from tests.agent.optional.sites.fleets import site
 from tests.broker.node.fleet import established, start
 from tests.broker.server.clients.client5 import client5
+from tests.features.sites.fleets import site
 from tests.support.ports import closed_port
 from tests.support.program import assert_one_line, run_cli
 from tests.support.users import written

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq.cli.commands.trace.trace_text import DeviceTraceResult, TraceState, lines_of
 from flockmq.testing import run
-from flockmq_agent.cli.commands.trace.trace_text import DeviceTraceResult, TraceState, lines_of
 from flockmq_broker.mqtt.client_packets import NO_LOCAL
 from flockmq_broker.mqtt.properties import (
     MAXIMUM_PACKET_SIZE,

@@ -7,8 +7,8 @@ import subprocess
 import aiomqtt
 import pytest
 
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
 from flockmq_broker.optional.bridge.election import announcements
 from flockmq_broker.optional.bridge.outbound.pace import NO_LIMITS, RateLimits
 from tests.broker.node.fleet import Listener, established

@@ -8,11 +8,11 @@ import time
 import pytest
 from cryptography import x509
 
-from flockmq_agent.cli.commands.doctor.checks import findings
+from flockmq.cli.commands.doctor.checks import findings
+from flockmq.device import Device
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.tables.brokers import BridgeConfig
-from flockmq_agent.device import Device
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.mqtt import packets

@@ -8,11 +8,11 @@ from collections import Counter
 from types import SimpleNamespace
 from typing import NamedTuple
 
+from flockmq.features.http.page.requests import PageRequests
+from flockmq.features.inference_server.errors import InferenceErrorCode, InferenceRefusedError
+from flockmq.features.inference_server.http_routes import InferenceRoutes
+from flockmq.features.learning.page import LabelRoutes
 from flockmq_agent.core.config.device_config import HttpConfig
-from flockmq_agent.http.page.requests import PageRequests
-from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
-from flockmq_agent.optional.inference_server.http_routes import InferenceRoutes
-from flockmq_agent.optional.learning.page import LabelRoutes
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.reason_codes import NOT_AUTHORIZED
 from flockmq_broker.security.acl.rights import ClientKind, Right
@@ -20,11 +20,11 @@ from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
 from flockmq_broker.topics.device_topics import is_operation
-from tests.agent.http.servers import ServerAtPort, ask, login
 from tests.broker.node.fleet import start
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.broker.server.clients.client5 import Client5, publish5
+from tests.features.http.servers import ServerAtPort, ask, login
 from tests.support.users import written
 
 PASSWORD = "secret"

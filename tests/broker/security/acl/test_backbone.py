@@ -7,8 +7,8 @@ import aiomqtt
 import pytest
 
 from flockmq_broker.security.acl.rights import RIGHTS, ClientKind, Right
-from tests.agent.optional.sites.certified import broker, issue
 from tests.broker.optional.bridge.brokers import needs_mosquitto, needs_nats
+from tests.features.sites.certified import broker, issue
 from tests.support.waiting import DEADLINE_S
 
 MEMBERS = {

@@ -9,14 +9,14 @@ from flockmq_broker.base.errors import NotAdmitted
 from flockmq_broker.security.acl.rights import RIGHTS, ClientKind, Right
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.member import Role
-from tests.agent.http.servers import login
 from tests.broker.security.acl.entry_points import PASSWORD, WAYS, Doors
 from tests.broker.security.identity.fleet import T_MS, FleetIdentities
+from tests.features.http.servers import login
 
 pytest.importorskip("grpc", reason="no gRPC here; pip install -e '.[grpc]'")
 
-from flockmq_agent.optional.inference_server.errors import InferenceErrorCode, InferenceRefusedError
-from flockmq_agent.optional.inference_server.grpc_access import MemberAccess, ProgramAccess
+from flockmq.features.inference_server.errors import InferenceErrorCode, InferenceRefusedError
+from flockmq.features.inference_server.grpc_access import MemberAccess, ProgramAccess
 
 MEMBERS = {
     "till-1": (Role.DEVICE, "south", ClientKind.PROGRAM),

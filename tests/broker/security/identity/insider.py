@@ -8,7 +8,7 @@ import json
 import sys
 import time
 
-from flockmq_agent.cli.start import main
+from flockmq.cli.start import main
 from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.tables.log import EncodedBundle
 from flockmq_broker.mesh.wire import frame

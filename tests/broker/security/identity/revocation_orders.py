@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
-from flockmq_agent.cli.commands.fleet.authority import catch_up, values_for
+from flockmq.cli.commands.fleet.authority import catch_up, values_for
+from flockmq.features.sites.gateway.protocol import AdmitSigned, Command
 from flockmq_agent.fleet.settings.setting import Setting
-from flockmq_agent.optional.sites.gateway.protocol import AdmitSigned, Command
 from flockmq_broker.base.errors import AuthorityUnusable
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.member import Role, WallClockReading

@@ -6,11 +6,11 @@ import json
 
 import pytest
 
-from flockmq_agent.cli.commands.pub.pub import pub
-from flockmq_agent.cli.commands.status.report import status
-from flockmq_agent.cli.connection.connect import Target, connect, listen
-from flockmq_agent.cli.connection.fleet_tls import FleetTls
-from flockmq_agent.cli.connection.password import Login
+from flockmq.cli.commands.pub.pub import pub
+from flockmq.cli.commands.status.report import status
+from flockmq.cli.connection.connect import Target, connect, listen
+from flockmq.cli.connection.fleet_tls import FleetTls
+from flockmq.cli.connection.password import Login
 from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from flockmq_agent.contract.local_topics import NODE_TOPIC
 from flockmq_broker.security.identity.member import Role

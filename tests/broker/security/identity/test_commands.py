@@ -5,7 +5,7 @@ import stat
 
 import pytest
 
-from flockmq_agent.cli.commands.fleet import authority
+from flockmq.cli.commands.fleet import authority
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.authority.certificate_authority import Authority

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from flockmq_agent.cli.commands.fleet import invite, new_config
+from flockmq.cli.commands.fleet import invite, new_config
 from flockmq_agent.core.config.device_config import load
 from flockmq_broker.base.errors import EnrolmentFailed
 from flockmq_broker.base.runtime.wall_clock import wall_ms
@@ -370,13 +370,13 @@ NOWHERE = "cannot listen on 203.0.113.1:8884: Cannot assign requested address; c
     ids=lambda given: "",
 )
 def test_errors_are_one_line(here, call, monkeypatch, arguments, reason):
-    monkeypatch.setattr("flockmq_agent.cli.commands.fleet.enroll.RETRY_S", 0.0)
+    monkeypatch.setattr("flockmq.cli.commands.fleet.enroll.RETRY_S", 0.0)
     here.join("lot-1")
     assert_one_line(call(*arguments), reason)
 
 
 def test_authority_that_does_not_listen_is_a_one_line_error(here, call, monkeypatch):
-    monkeypatch.setattr("flockmq_agent.cli.commands.fleet.enroll.RETRY_S", 0.0)
+    monkeypatch.setattr("flockmq.cli.commands.fleet.enroll.RETRY_S", 0.0)
     with closed_port() as port:
         told = call("fleet", "enroll", CODE, "--at", f"127.0.0.1:{port}")
     assert_one_line(told, f"no authority at 127.0.0.1:{port}: Connection refused; is")

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from flockmq_agent.http.metrics.node_metrics import identity_metrics
+from flockmq.features.http.metrics.node_metrics import identity_metrics
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.limits import AUTHORITY_DAYS, DAY_MS
 from flockmq_broker.security.identity.member import Role, WallClockReading

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from flockmq_agent.cli.commands.fleet import authority as ca
+from flockmq.cli.commands.fleet import authority as ca
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.folder import hide_from_git

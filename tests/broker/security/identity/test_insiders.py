@@ -17,10 +17,10 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from flockmq_agent.cli.commands.status.summary import render
+from flockmq.cli.commands.status.summary import render
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
-from flockmq_agent.inference.models.manifest import encode_manifest
+from flockmq_agent.models.manifest import encode_manifest
 from flockmq_broker.mqtt import packets
 from flockmq_broker.node.node import BrokerNode
 from flockmq_broker.security.identity.member import Role
@@ -29,7 +29,7 @@ from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.security.trust import TlsAt
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.storage.store.state_store import Store
-from tests.agent.inference.models.manifests import manifest
+from tests.agent.models.manifests import manifest
 from tests.broker.node.fleet import Listener, established
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context

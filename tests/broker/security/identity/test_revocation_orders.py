@@ -7,7 +7,7 @@ import os
 
 import pytest
 
-from flockmq_agent.optional.sites.gateway.protocol import Gateway
+from flockmq.features.sites.gateway.protocol import Gateway
 from flockmq_broker.security.identity.revoked import RevokedSerials
 from tests.broker.security.identity.revocation_orders import simulate
 

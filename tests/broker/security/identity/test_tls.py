@@ -8,8 +8,8 @@ import time
 
 import pytest
 
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS

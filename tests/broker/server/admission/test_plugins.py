@@ -9,8 +9,8 @@ from amqtt.plugins.authentication import FileAuthPlugin
 from pwdlib import PasswordHash
 from pwdlib.hashers.argon2 import Argon2Hasher
 
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
 from flockmq_broker.base.errors import PluginError
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.member import Role

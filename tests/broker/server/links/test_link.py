@@ -165,7 +165,7 @@ async def test_name_lookup_without_a_free_thread_is_retried(monkeypatch):
 
 UNANSWERED = """
 import socket, sys, threading
-from flockmq_agent.cli.start import main
+from flockmq.cli.start import main
 
 def ask(host, *arguments, flags=0, of=socket.getaddrinfo, **options):
     if host == "away.example" and not flags:

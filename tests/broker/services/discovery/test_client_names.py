@@ -8,9 +8,9 @@ import pytest
 from zeroconf import DNSOutgoing, DNSQuestion, IPVersion, current_time_millis
 from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 
+from flockmq.device import Device
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
 from flockmq_broker.services.discovery import client_names
 from flockmq_broker.services.discovery.client_names import IN, PLAIN_TYPE, QUERY, A
 from tests.broker.services.discovery.multicast import needs_multicast

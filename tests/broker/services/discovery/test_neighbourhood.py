@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
     Config,
@@ -16,7 +17,6 @@ from flockmq_agent.core.config.device_config import (
     NeighbourConfig,
     TopologyConfig,
 )
-from flockmq_agent.device import Device
 from flockmq_agent.fleet.network.part import NetworkPart
 from flockmq_broker.mesh.wire.frame import PROTOCOL
 from flockmq_broker.server.links.link import Neighbour

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from flockmq_agent.cli.commands.status.summary import render
+from flockmq.cli.commands.status.summary import render
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.problems.own_problems import own_problems

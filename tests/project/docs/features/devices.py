@@ -1,7 +1,7 @@
 """Starts the devices of pages that run a model."""
 
-from flockmq_agent.device import Device
-from tests.agent.inference.models.follow import payload
+from flockmq.device import Device
+from tests.agent.models.follow import payload
 from tests.support.waiting import until
 
 

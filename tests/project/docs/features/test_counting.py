@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
 from tests.project.docs.pages import blocks
 from tests.support.waiting import until
 
@@ -16,8 +16,8 @@ pytest.importorskip("onnx", reason="a model is built with onnx")
 @pytest.fixture
 def here(tmp_path, monkeypatch):
     """Return a folder with the files that the page names."""
-    from tests.agent.optional.cameras.detection_graphs import yolox  # noqa: PLC0415 - it needs onnx
-    from tests.agent.optional.cameras.figures import film  # noqa: PLC0415 - it needs OpenCV
+    from tests.features.cameras.detection_graphs import yolox  # noqa: PLC0415 - it needs onnx
+    from tests.features.cameras.figures import film  # noqa: PLC0415 - it needs OpenCV
 
     monkeypatch.chdir(tmp_path)
     Path("yolox_nano.onnx").write_bytes(yolox())

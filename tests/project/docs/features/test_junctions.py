@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from flockmq_agent.device import Device
+from flockmq.device import Device
 from tests.broker.optional.bridge.brokers import needs_mosquitto
 from tests.project.docs.pages import blocks, commands, running_on
 from tests.support.networks import two_machines
@@ -38,7 +38,7 @@ def test_looking_inside_the_demo(tmp_path, monkeypatch):
 
 async def test_camera_at_a_road_junction_feeds_the_forecaster(tmp_path, monkeypatch):
     pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
-    from tests.agent.optional.cameras.figures import film  # noqa: PLC0415 - it needs OpenCV
+    from tests.features.cameras.figures import film  # noqa: PLC0415 - it needs OpenCV
 
     monkeypatch.chdir(tmp_path)
     text = blocks(PAGE, "With a camera")[0].text.replace("source = 0", 'source = "street.avi"')

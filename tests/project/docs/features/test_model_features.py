@@ -6,7 +6,7 @@ from types import ModuleType
 
 import pytest
 
-from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.models.packages.package import read_package
 from tests.project.docs.features.devices import device, publish
 from tests.project.docs.pages import blocks
 from tests.support.program import output_of
@@ -17,7 +17,7 @@ pytest.importorskip("onnxruntime")
 
 
 async def test_class_gives_the_last_readings_as_rows(tmp_path, monkeypatch):
-    from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
+    from tests.agent.engine import onnx_models  # noqa: PLC0415 - it needs onnx
 
     code, toml = blocks("docs/features/model-features.md")
     module = ModuleType("last_readings")

@@ -7,11 +7,11 @@ import shlex
 import msgspec
 import pytest
 
+from flockmq.device import Device
+from flockmq.features.learning.refit import fitter_process
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
-from flockmq_agent.optional.learning.refit import fitter_process
-from tests.agent.optional.learning.refit import classifiers
-from tests.agent.optional.offloading.fleet import offered
+from tests.features.learning.refit import classifiers
+from tests.features.offloading.fleet import offered
 from tests.project.docs.pages import blocks, commands
 from tests.support.program import output_of, run_cli
 from tests.support.waiting import until

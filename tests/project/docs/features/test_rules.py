@@ -10,9 +10,9 @@ import aiomqtt
 import msgspec
 import pytest
 
+from flockmq.device import Device
 from flockmq.testing import LocalFleet
 from flockmq_agent.core.config.device_config import BrokerConfig, load
-from flockmq_agent.device import Device
 from flockmq_agent.world.values.paths import parse_path
 from tests.project.docs.pages import blocks, commands
 from tests.support.paths import ROOT
@@ -24,8 +24,8 @@ EXAMPLE = PAGE.partition("```toml\n")[2].partition("```")[0]
 
 
 async def test_gas_switches_the_fan(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_agent.rules.engine.WAIT_NS", 0)
-    monkeypatch.setattr("flockmq_agent.rules.engine.TAKEOVER_NS", 0)
+    monkeypatch.setattr("flockmq.features.rules.engine.WAIT_NS", 0)
+    monkeypatch.setattr("flockmq.features.rules.engine.TAKEOVER_NS", 0)
     path = tmp_path / "device.toml"
     path.write_text(EXAMPLE)
     config = msgspec.structs.replace(load(path), broker=BrokerConfig(port=0))

@@ -10,8 +10,8 @@ import aiomqtt
 import msgspec
 import pytest
 
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import BrokerConfig, load
-from flockmq_agent.device import Device
 from flockmq_broker.optional.bridge.election import announcements
 from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto
 from tests.project.docs.pages import blocks
@@ -65,7 +65,7 @@ async def test_each_payload_of_the_page_gives_its_reading(tmp_path):
 @needs_mosquitto
 async def test_hourly_counts_cross_the_bridge_and_readings_stay_inside(tmp_path, monkeypatch):
     monkeypatch.setattr(announcements, "LISTEN_MS", 300)
-    monkeypatch.setattr("flockmq_agent.optional.hourly_counts.part.HOUR_MS", 1_000)
+    monkeypatch.setattr("flockmq.features.hourly_counts.part.HOUR_MS", 1_000)
 
     async with foreign("mosquitto", tmp_path) as broker:
         path = tmp_path / "device.toml"

@@ -8,9 +8,9 @@ import msgspec
 import numpy as np
 import pytest
 
+from flockmq.device import Device
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
-from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.models.packages.package import read_package
 from tests.project.docs.features.devices import device, publish
 from tests.project.docs.pages import blocks
 from tests.support.paths import ROOT
@@ -74,7 +74,7 @@ def test_device_learns_what_photos_show(tmp_path, monkeypatch):
     cv2 = pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
     pytest.importorskip("onnx", reason="the model is built with onnx")
     pytest.importorskip("onnxruntime")
-    from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
+    from tests.agent.engine import onnx_models  # noqa: PLC0415 - it needs onnx
 
     export, toml, use = blocks("docs/features/teaching.md", "A model from Hugging Face")
     *_, pack, _, announce, teach = map(shlex.split, export.lines + use.lines)

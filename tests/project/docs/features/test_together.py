@@ -7,13 +7,13 @@ from contextlib import AsyncExitStack
 import msgspec
 import pytest
 
+from flockmq.device import Device
+from flockmq.features.http.part import HttpPart
 from flockmq_agent.contract.errors import NoAnswer
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
-from flockmq_agent.http.part import HttpPart
-from tests.agent.inference.models.follow import good, payload
 from tests.agent.inference.workbench import Workbench
-from tests.agent.optional.offloading.classifiers import (
+from tests.agent.models.follow import good, payload
+from tests.features.offloading.classifiers import (
     COLOURS,
     SIGNED,
     camera_and_gateway,
@@ -21,7 +21,7 @@ from tests.agent.optional.offloading.classifiers import (
     classify,
     teacher,
 )
-from tests.agent.optional.offloading.fleet import helpers, offered
+from tests.features.offloading.fleet import helpers, offered
 from tests.project.docs.pages import blocks
 
 HELPER, CALLER, STUDENT = (each.text for each in blocks("docs/features/together.md"))

@@ -2,7 +2,7 @@
 
 import subprocess
 
-from tests.agent.optional.cameras.scripted import DETECTOR, RED, film, yard
+from tests.features.cameras.scripted import DETECTOR, RED, film, yard
 from tests.project.docs.pages import append, blocks, edit
 
 PAGE = "docs/guide/camera.md"

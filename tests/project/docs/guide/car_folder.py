@@ -6,7 +6,7 @@ import numpy as np
 import onnx.numpy_helper
 import onnx.parser
 
-from tests.agent.optional.cameras.scripted import film
+from tests.features.cameras.scripted import film
 from tests.project.docs.pages import blocks, edit
 
 PAGE = "docs/guide/steer.md"

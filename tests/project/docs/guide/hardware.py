@@ -13,8 +13,8 @@ from pathlib import Path
 import cv2
 import paho.mqtt.client as mqtt
 
-from tests.agent.optional.cameras.hall import hall, noisy
-from tests.agent.optional.cameras.pinhole import Pinhole
+from tests.features.cameras.hall import hall, noisy
+from tests.features.cameras.pinhole import Pinhole
 
 AISLES_Y = {"1": 1.4, "2": 5.0, "3": 8.6}
 """By the last letter of a board's name."""

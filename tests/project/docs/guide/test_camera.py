@@ -10,11 +10,11 @@ import tomllib
 
 import pytest
 
+from flockmq.features.cameras import sensor
+from flockmq.features.cameras.capture.reader import SourceLost
 from flockmq.testing import LocalSwarm
-from flockmq_agent.optional.cameras import sensor
-from flockmq_agent.optional.cameras.capture.reader import SourceLost
-from tests.agent.apps.swarm.live import own_swarm
-from tests.agent.optional.cameras.scripted import Scripted, endless, yard
+from tests.cli.apps.swarm.live import own_swarm
+from tests.features.cameras.scripted import Scripted, endless, yard
 from tests.project.docs.guide.camera_folder import PAGE, add_camera
 from tests.project.docs.pages import blocks, commands, edit
 from tests.support.paths import DATA

@@ -7,8 +7,8 @@ import subprocess
 
 import pytest
 
-from flockmq_agent.apps.swarm.layout import AMQTT_PORT
-from tests.agent.apps.swarm.live import calm_swarm
+from flockmq.cli.apps.swarm.layout import AMQTT_PORT
+from tests.cli.apps.swarm.live import calm_swarm
 from tests.project.docs.pages import commands
 from tests.support.paths import ROOT
 from tests.support.program import output_of, poll_until

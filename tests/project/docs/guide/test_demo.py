@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from flockmq_agent.apps.demo.ports import AMQTT_PORT_OFFSET, TLS_PORT_OFFSET
+from flockmq.cli.apps.demo.ports import AMQTT_PORT_OFFSET, TLS_PORT_OFFSET
 from tests.project.docs.pages import commands, section
 from tests.support.core_alone import delete_optional_features
 from tests.support.ports import free_ports

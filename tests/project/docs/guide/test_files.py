@@ -6,14 +6,14 @@ import re
 
 import pytest
 
+from flockmq.cli.commands.hall.hall import read_hall
+from flockmq.device import Device
+from flockmq.features.cameras.floor_view import FloorView
+from flockmq.features.cameras.options import Options
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.device import Device
-from flockmq_agent.optional.cameras.floor_view import FloorView
-from flockmq_agent.optional.cameras.options import Options
-from flockmq_agent.optional.hall.cli.plan.hall import read_hall
 from flockmq_agent.world.floor.geometry import contains
 from sim.loop.robot_file import FILE
-from tests.agent.optional.cameras.pinhole import ASPECT, Pinhole
+from tests.features.cameras.pinhole import ASPECT, Pinhole
 from tests.project.docs.pages import blocks, section
 from tests.support.waiting import DEADLINE_S
 

@@ -14,7 +14,7 @@ pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
 pytest.importorskip("onnx", reason="the detector is built with onnx")
 
 from sim.loop.robot_file import FILE
-from tests.agent.optional.cameras.figures import finder
+from tests.features.cameras.figures import finder
 from tests.project.docs.guide import hardware
 from tests.project.docs.pages import (
     append,

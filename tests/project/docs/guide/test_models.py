@@ -7,16 +7,16 @@ import msgspec
 import numpy as np
 import pytest
 
+from flockmq.device import Device
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.factories import call_factory
 from flockmq_agent.core.interfaces.features import INSTEAD, Features
-from flockmq_agent.device import Device
-from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.manifest import RolloutPolicy
-from flockmq_agent.inference.models.packages.package import write_package
-from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
-from tests.agent.inference.models.follow import payload
+from flockmq_agent.engine.model_kinds import Kind
+from flockmq_agent.models.manifest import RolloutPolicy
+from flockmq_agent.models.packages.package import write_package
+from flockmq_agent.models.packing.builder import VersionDescription, pack
+from tests.agent.models.follow import payload
 from tests.project.docs.pages import (
     append,
     blocks,
@@ -49,7 +49,7 @@ def device(folder, text):
 
 def packed(folder, kind="outlier_detector", *shape, name="vibration"):
     """Pack a model with the inputs and outputs of the page's."""
-    from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
+    from tests.agent.engine import onnx_models  # noqa: PLC0415 - it needs onnx
 
     described = VersionDescription(name, "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
     draft, contents = pack(described, [("own.onnx", getattr(onnx_models, kind)(*shape))])
@@ -115,7 +115,7 @@ async def test_device_fills_a_model_with_the_last_readings(tmp_path, shape):
 @pytest.mark.skipif(shutil.which("ip") is None, reason="no iproute2")
 def test_model_is_rolled_out_and_back(tmp_path):
     """A small model stands in for that of scikit-learn."""
-    from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
+    from tests.agent.engine import onnx_models  # noqa: PLC0415 - it needs onnx
 
     init, issue, identity, run, sensor, *rest = commands(PAGE)
     with two_machines(tmp_path) as (pump, _):

@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager
 import numpy as np
 import pytest
 
-from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.models.packages.package import read_package
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import Workbench
-from tests.agent.optional.cameras.scripted import DETECTOR, GREEN, RED, film, scene
+from tests.features.cameras.scripted import DETECTOR, GREEN, RED, film, scene
 from tests.project.docs.pages import blocks, commands
 from tests.support.waiting import until
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.agent.apps.swarm.live import own_swarm
+from tests.cli.apps.swarm.live import own_swarm
 from tests.project.docs.guide.car_folder import PAGE, fit_linear_pilot, make_cars, save_pilot
 from tests.project.docs.pages import blocks, commands, edit, section
 from tests.support.paths import ROOT

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from flockmq.testing import LocalFleet, until
-from tests.agent.apps.swarm.live import RunningAgent, own_swarm, rover_without_model
+from tests.cli.apps.swarm.live import RunningAgent, own_swarm, rover_without_model
 from tests.project.docs.guide.real_hardware import MOCK_PINS, WATCH_PINS, add_real_hardware
 from tests.project.docs.pages import append, blocks, commands, edit
 from tests.support.core_alone import delete_optional_features

@@ -16,7 +16,7 @@ import pytest
 
 from flockmq.testing import LocalSwarm
 from flockmq_broker.api.errors import FlockmqError
-from tests.agent.apps.swarm.live import own_swarm
+from tests.cli.apps.swarm.live import own_swarm
 from tests.project.docs.pages import blocks, commands, edit
 from tests.support.paths import ROOT
 from tests.support.waiting import DEADLINE_S

@@ -23,8 +23,8 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     repeating,
     scan,
 )
-from tests.agent.inference.models.devices import JUNCTION
-from tests.agent.inference.models.follow import good
+from tests.agent.models.devices import JUNCTION
+from tests.agent.models.follow import good
 from tests.broker.optional.bridge.brokers import Cable
 from tests.support import program, releases
 from tests.support.ports import free_ports

@@ -3,9 +3,9 @@
 import pytest
 
 from flockmq import Device, load_config
+from flockmq.cli.apps.demo.fleet.identities import make_fleet
+from flockmq.cli.connection import connect
 from flockmq.member import join
-from flockmq_agent.apps.demo.fleet.identities import make_fleet
-from flockmq_agent.cli.connection import connect
 from flockmq_agent.contract.errors import NotAcceptedError
 from flockmq_agent.fleet.network.embedded_amqtt import settings
 from flockmq_broker.mqtt import packets

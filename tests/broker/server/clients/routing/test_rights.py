@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from flockmq_agent.cli.commands.user.users import remove
+from flockmq.cli.commands.user.users import remove
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_agent.cli.commands.messages.message_line import MessageProperties, encoded
+from flockmq.cli.output.message_line import MessageProperties, encoded
 from flockmq_broker.storage.delivery_log.losses import CursorKind, LossCause
 from flockmq_broker.topics.timestamps import CLOCK_TOPIC, LOSS_PAYLOAD
 from tests.broker.server.clients.client5 import client5, publish5

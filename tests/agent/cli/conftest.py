@@ -1,5 +1,0 @@
-"""Shared by the tests of commands: a simulated Edge TPU."""
-
-from tests.agent.inference.engine.stub_tpu import library, tpu
-
-__all__ = ["library", "tpu"]

@@ -1,0 +1,263 @@
+"""`flockmq swarm stop` and `go`."""
+
+import asyncio
+import json
+import shlex
+import time
+
+import aiomqtt
+import pytest
+
+from flockmq.cli.apps.swarm.template import create_swarm
+from flockmq.cli.board.update_trial import signs_in
+from flockmq.cli.commands.swarm.stop import Confirmations
+from flockmq.testing import LocalFleet, LocalSwarm
+from flockmq_agent.contract.local_topics import MOTORS_TOPIC, STOP_TOPIC
+from flockmq_agent.core.reports.activity import VARIABLE, read_activity
+from flockmq_agent.fleet.activity.part import ActivityPart
+from tests.agent.fleet.stop_signal.robots import order
+from tests.cli.apps.swarm.live import own_swarm
+from tests.features.hall.commands.robots import curve_settings
+from tests.support.program import run_cli, running
+
+POSE = "flock/v1/farm/sensor/{}/pose"
+SPEED = {"topic": "speed", "value": 0.2}
+STOPPED = {"operator": "an operator has stopped the swarm"}
+
+
+@pytest.fixture
+def folder(tmp_path):
+    (tmp_path / "rover.toml").touch()
+    return tmp_path
+
+
+def reasons_of(device):
+    return json.loads(device.node.ingress.retained_entry(STOP_TOPIC).payload)
+
+
+async def operate(device, verb, within_s=60):
+    return await asyncio.to_thread(run_cli, "swarm", verb, "-p", device.port, "--within", within_s)
+
+
+@pytest.mark.slow
+async def test_rovers_stop_stay_stopped_and_go_on(folder):
+    async def until_speed(rover, condition):
+        await swarm.wait_for(rover, POSE.format(rover), lambda pose: condition(pose["speed_mps"]))
+
+    create_swarm(folder / "swarm", "farm", 2)
+    async with LocalSwarm(folder / "swarm") as swarm:
+        await swarm.publish_model(1)
+        for rover in swarm.names:
+            await until_speed(rover, bool)
+        swarm.cut("r2")
+        done = await operate(swarm.device("r1"), "stop")
+        assert done.code and "not confirmed by r2" in done.err
+        assert "stopped: r1\nr2 has not confirmed: it is lost" in done.out
+        await until_speed("r1", lambda speed: speed == 0)
+        await swarm.heal()
+        await until_speed("r2", lambda speed: speed == 0)
+
+        await swarm.publish_model(2)
+        results = "flock/v1/farm/inference/+/drive"
+        with pytest.raises(AssertionError, match="timed out"):
+            await swarm.wait_for("r1", results, lambda result: result["version"] == "2", timeout=1)
+        done = await operate(swarm.device("r2"), "go")
+        assert (done.code, done.out.splitlines()[-1]) == (0, "resumed: r1, r2")
+        for rover in swarm.names:
+            await until_speed(rover, bool)
+
+
+@pytest.mark.virtual_time
+async def test_stop_holds_only_rovers_outlasts_a_restart_and_is_in_the_status(folder):
+    def stopped_rovers():
+        problems = fleet.device("camera").report()["problems"]
+        return [each["device"] for each in problems if each["what"] == "the rover is told to stop"]
+
+    async with LocalFleet() as fleet:
+        await fleet.add_device({"device": "camera"})
+        await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        await order(fleet.device("camera"), "true")
+        await asyncio.sleep(10)
+        assert stopped_rovers() == ["r1"]
+        fleet.cut("r1")
+        await fleet.restart("r1")
+        assert reasons_of(fleet.device("r1")) == STOPPED
+        await fleet.heal()
+        await order(fleet.device("camera"), "null")
+        await asyncio.sleep(10)
+        assert (reasons_of(fleet.device("r1")), stopped_rovers()) == ({}, [])
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("before", "after"), [(["true", "null"], []), (["true"], ["null"]), ([], ["null", "null"])]
+)
+async def test_go_beyond_a_partition_does_not_lift_a_stop_that_it_has_not_seen(
+    folder, before, after
+):
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        r2 = await fleet.add_device({"device": "r2", "swarm": str(folder)})
+        fleet.cut("r2")
+        for value in before:
+            await order(r1, value)
+        await order(r2, "true")
+        for value in after:
+            await order(r1, value)
+        await fleet.heal()
+        await asyncio.sleep(10)
+        assert reasons_of(r1) == reasons_of(r2) == STOPPED
+        await order(r1, "null")
+        await asyncio.sleep(10)
+        assert reasons_of(r1) == reasons_of(r2) == {}
+
+
+@pytest.mark.slow
+@pytest.mark.virtual_time
+async def test_update_of_a_stopped_rover_needs_no_results(folder, monkeypatch):
+    monkeypatch.setenv(VARIABLE, str(file := folder / "activity.json"))
+    async with LocalFleet() as fleet:
+        device = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        device._parts.require(ActivityPart)._results_s.extend([time.monotonic()] * 2)
+        await asyncio.sleep(2)
+        assert signs_in(read_activity(file)).has_results
+        await order(device, "true")
+        await asyncio.sleep(2)
+        assert not signs_in(read_activity(file)).has_results
+
+
+@pytest.mark.slow
+async def test_stop_without_a_rover_fails():
+    async with LocalFleet() as fleet:
+        done = await operate(await fleet.add_device({"device": "camera"}), "stop")
+    assert done.code and "no device of site home runs a swarm folder" in done.err
+
+
+def answers_of(*, is_stop, state="up", **resources):
+    """Return the confirmations after the status and any resources of a device `a`, beside a fixed camera."""
+    answers = Confirmations("farm", is_stop=is_stop)
+    usage = {"cpu_percent": 1, "rss_mb": 1, "loop_lag_ms": 1, "temperature_c": None, "at_ms": 1}
+    status = {
+        "state": "up",
+        "incarnation": 1,
+        "refutation": 0,
+        "at_ms": 1,
+        "by": "a",
+    }
+    messages = {
+        "farm/status/a": status | {"state": state},
+        "farm/status/camera": status,
+        "town/status/b": status,
+        "farm/resources/camera": usage | {"release": "0.16.0"},
+    }
+    if resources:
+        messages["farm/resources/a"] = usage | {"release": "0.16.0"} | resources
+    for topic, value in messages.items():
+        assert not answers.is_complete() or topic == "farm/resources/a"
+        answers.update(f"flock/v1/{topic}", json.dumps(value).encode())
+    return answers
+
+
+@pytest.mark.parametrize(
+    ("case", "why", "is_complete"),
+    [
+        ({"is_stop": True, "stop": "on"}, "", True),
+        ({"is_stop": False, "stop": "off"}, "", True),
+        ({"is_stop": True, "stop": "off"}, "may still be moving", False),
+        (
+            {"is_stop": True, "stop": "unheard"},
+            "has not reported that the motors have stopped",
+            False,
+        ),
+        (
+            {"is_stop": True, "stop": "unheard", "commands": [SPEED]},
+            "publishes 0.2 on speed",
+            False,
+        ),
+        (
+            {"is_stop": True, "stop": "on", "release": "0.15.0"},
+            "cannot tell whether the motors",
+            True,
+        ),
+        (
+            {"is_stop": True, "commands": [SPEED], "release": "0.15.0"},
+            "does not stop a [[command]]",
+            True,
+        ),
+        (
+            {"is_stop": False, "stop": "off", "stop_reasons": {"start": "?"}},
+            "is still stopped",
+            False,
+        ),
+        ({"is_stop": False, "stop": "unheard"}, "is still stopped", False),
+        ({"is_stop": True}, "does not answer", False),
+        ({"is_stop": True, "state": "down"}, "it is down", True),
+        ({"is_stop": True, "release": "0.13.0"}, "0.13.0 does not support this command", True),
+        ({"is_stop": False, "release": "0.13.0"}, "", True),
+    ],
+)
+def test_each_device_that_may_be_a_rover_must_confirm(case, why, is_complete):
+    answers = answers_of(**case)
+    assert list(answers.unconfirmed()) == (["a"] if why else [])
+    assert why in answers.unconfirmed().get("a", "")
+    assert answers.is_complete() == is_complete
+
+
+@pytest.mark.slow
+def test_publishing_says_that_it_waits_for_a_stopped_swarm(folder):
+    create_swarm(folder / "swarm", "farm", 1)
+    with own_swarm(folder / "swarm") as swarm:
+        printed = swarm.read("runs version 1 of drive", "--wait-for", "flockmq swarm stop --host")
+        publish, stop = (
+            shlex.split(line)[1:] for line in printed.splitlines() if "--identity" in line
+        )
+        assert run_cli(*stop).code == 0
+        with running(*publish, "--health-window", 1, "--within", 120) as publishing:
+            waiting = next(line for line in publishing.stdout if line.startswith("waiting"))
+            assert "the swarm is stopped; run `flockmq swarm go`" in waiting
+            assert run_cli("swarm", "go", *stop[2:]).code == 0
+            assert publishing.stdout.read() == "1 device running it\n"
+
+
+@pytest.mark.slow
+async def test_rover_is_stopped_only_once_its_agent_says_so(folder):
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        async with aiomqtt.Client("127.0.0.1", r1.port) as agent:
+            await agent.subscribe(STOP_TOPIC)
+            await agent.publish(MOTORS_TOPIC, '{"stopped": true}', qos=1)  # before the stop
+            done = await operate(r1, "stop", within_s=1)
+            assert done.code and "not confirmed by r1" in done.err
+            assert "stopped:" not in done.out
+            for report in "true", '{"stopped": true}':
+                await agent.publish(MOTORS_TOPIC, report, qos=1)
+            done = await operate(r1, "stop")
+            assert (done.code, done.out.splitlines()[-1]) == (0, "stopped: r1")
+        assert "resumed: r1" in (await operate(r1, "go")).out
+
+
+@pytest.mark.slow
+async def test_only_a_rover_that_has_never_had_an_agent_needs_no_answer(folder):
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        done = await operate(r1, "stop")
+        assert done.code == 0 and "no agent has ever run on r1" in done.out
+        assert "stopped:" not in done.out
+        async with aiomqtt.Client("127.0.0.1", r1.port):
+            pass
+        await order(r1, "null")
+        assert (await operate(r1, "stop", within_s=1)).code
+        await fleet.restart("r1")
+        assert (await operate(fleet.device("r1"), "stop", within_s=1)).code
+
+
+@pytest.mark.slow
+async def test_robot_with_a_command_is_stopped_once_its_machine_reports_the_pause():
+    state = {"topic": "agv/state", "field": "paused"}
+    pause = {"topic": "agv/do", "at": 0, "until": 0.3, "on": "pause", "off": "go", "state": state}
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device(curve_settings(pause=pause))
+        done = await operate(r1, "stop", within_s=1)
+        assert done.code and "not confirmed by r1" in done.err
+        await r1.node.publish("agv/state", b'{"paused": true}')
+        assert "stopped: r1" in (await operate(r1, "stop")).out

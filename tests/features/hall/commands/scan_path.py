@@ -1,0 +1,159 @@
+"""Counts the bytecodes between a scan and its command, in the scene of `bench loop` on virtual time.
+
+A camera scans, a relay passes the report on, and a robot decides. Each device counts from the arrival of the scan or
+the report until it writes the report or the command. What it does afterwards delays no command, and does not count.
+The scan's obstacle events arrive together with the report. The worker and libraries are not counted.
+"""
+
+import asyncio
+import contextlib
+import math
+import time
+from itertools import pairwise
+from unittest.mock import patch
+
+from bench.loop.scene import ACCELERATIONS, COLUMNS, IN_VIEW, NEAREST, model_file
+from bench.warehouse.bytecodes import BytecodeCounter
+from bench.warehouse.clock import HallLoop
+from bench.warehouse.hall import ROBOT
+from bench.warehouse.motor import Motor
+from bench.warehouse.stand_ins import Topics
+from flockmq import Device, Observation, Sighting
+from flockmq.testing.network import Network, _End
+from flockmq_agent.models.manifest import RolloutPolicy
+from flockmq_agent.models.packages.package import write_package
+from flockmq_agent.models.packing.builder import VersionDescription, pack
+from flockmq_broker.server.clients.connection import Connection
+from tests.agent.models.follow import payload
+from tests.support.waiting import until
+
+ROW = "camera", "relay", ROBOT
+SETTLING_SCANS, COUNTED_SCANS = 12, 5
+PERIOD_S = 0.103
+"""No timer of a device keeps in step with these scans."""
+REPORT_BYTES = 1_000
+"""Only a frame with a report is longer."""
+
+
+def count_path(folder, *, has_model):
+    """Return a `BytecodeCounter` for each device of the row: that of its median scan."""
+    loop = HallLoop(timed=False)
+    with loop.installed(), asyncio.Runner(loop_factory=lambda: loop) as runner:
+        counters = runner.run(_count(folder, has_model))
+    assert len(counters) == len(ROW) * COUNTED_SCANS
+    return [
+        sorted(counters[at :: len(ROW)], key=total)[COUNTED_SCANS // 2] for at in range(len(ROW))
+    ]
+
+
+def total(counter):
+    return counter.by_cause().total()
+
+
+class _Camera:
+    ttl_ms = 10_000
+
+    def __init__(self):
+        self._scans = asyncio.Queue()
+
+    async def observations(self):
+        while True:
+            yield await self._scans.get()
+
+    def scan(self, number):
+        """See distant people walk, and a newcomer who is nearer than all before. Return the newcomer's distance."""
+        distance_m, angle = 6 - number / 10, 2.4 * number
+        x_m, y_m = distance_m * math.cos(angle), distance_m * math.sin(angle)
+        sightings = [
+            Sighting(f"p-{each}", "person", "", 5.0, 12 + number / 10, 3.0 * each, frame="map")
+            for each in range(IN_VIEW)
+        ]
+        sightings.append(Sighting(f"n-{number}", "newcomer", "", 5.0, x_m, y_m, frame="map"))
+        self._scans.put_nowait(Observation(time.monotonic_ns(), None, tuple(sightings)))
+        return distance_m
+
+
+class _Stages:
+    """Starts a counter when a report arrives, and stops it when a report or a command is written."""
+
+    def __init__(self):
+        self.counters, self._running = [], contextlib.ExitStack()
+
+    def start(self):
+        self.counters.append(BytecodeCounter())
+        self._running.enter_context(self.counters[-1])
+
+    @contextlib.contextmanager
+    def watching(self):
+        def before(owner, name, action, bytes_min=0):
+            method = getattr(owner, name)
+
+            def watched(it, packets):
+                if len(packets[0]) > bytes_min:
+                    action()
+                method(it, packets)
+
+            return patch.object(owner, name, watched)
+
+        with (
+            self._running,
+            before(_End, "receive", self.start, REPORT_BYTES),
+            before(_End, "send", self._running.close, REPORT_BYTES),
+            before(Connection, "write_packets", self._running.close),
+        ):
+            yield
+
+
+async def _count(folder, has_model):
+    loop, camera, stages = asyncio.get_running_loop(), _Camera(), _Stages()
+    async with contextlib.AsyncExitStack() as stack:
+        robot = await _start_row(stack, folder, camera, has_model)
+        transport, motor = await loop.create_connection(Motor, "127.0.0.1", robot.port)
+        stack.callback(transport.close)
+        await asyncio.sleep(1.03 - time.monotonic() % 1)  # between two ticks
+        for number in range(SETTLING_SCANS):
+            camera.scan(number)
+            await asyncio.sleep(PERIOD_S)
+        with stages.watching():
+            for number in range(SETTLING_SCANS, SETTLING_SCANS + COUNTED_SCANS):
+                motor.commands.clear()
+                distance_m = camera.scan(number)
+                stages.start()
+                await asyncio.sleep(PERIOD_S)
+                values = [round(value, 1) for _, value in motor.commands]
+                assert values == [round(distance_m, 1)], f"one command for one scan, not {values}"
+    return stages.counters
+
+
+async def _start_row(stack, folder, camera, has_model):
+    """Start and link the devices. Return the robot, whose command is the distance of the nearest object."""
+    command = {"topic": Topics.of(ROBOT).command, "min": 0, "max": 100, "fallback": 0}
+    robot = {"floor": {"pose": [0, 0, 0]}, "command": [command]}
+    if has_model:
+        manifest, inputs = _pack(folder), {"near": {"nearest": NEAREST, "of": COLUMNS}}
+        robot["model"] = {
+            "name": "speed",
+            "inputs": inputs,
+            "directory": str(folder),
+            "unsigned": True,
+        }
+    else:
+        command |= {"input": {"nearest": ["newcomer"]}, "curve": [[0, 0], [10, 10]], "safe": "low"}
+    network, tables = Network(), ({"floor": {"accelerations_mps2": ACCELERATIONS}}, {}, robot)
+    for name, own, sensor in zip(ROW, tables, (camera, None, None), strict=True):
+        config = {"device": name, "state": str(folder / name), "broker": {"port": 0}} | own
+        device = await stack.enter_async_context(Device(config, sensor=sensor))
+        network.nodes[name] = device.node
+    network.connect(pairwise(ROW))
+    if has_model:
+        await device.publish_model(manifest)
+        await until(lambda: device.report()["models"].get("speed", {}).get("version"), "the model")
+    return device
+
+
+def _pack(folder):
+    policy = RolloutPolicy(latency_factor_max=100.0)
+    described = VersionDescription("speed", "1", "a test", policy, 0.0, 1.0, 1, None)
+    draft, files = pack(described, [("speed.tflite", model_file())])
+    write_package(folder / "speed-1", draft, files)
+    return payload(draft, 1, site="home")

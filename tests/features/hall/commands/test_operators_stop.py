@@ -1,0 +1,32 @@
+"""An operator's stop holds a robot's commands, also those that need no model."""
+
+import asyncio
+
+import pytest
+
+from flockmq.testing import LocalFleet
+from tests.agent.fleet.stop_signal.robots import GO, STOP, order
+from tests.features.hall.commands.robots import curve_settings
+
+
+@pytest.mark.virtual_time
+async def test_command_is_at_its_safest_value_and_not_at_its_fallback():
+    async def speed_after(value):
+        await order(robot, value)
+        for _ in range(20):
+            await robot.node.publish("local/flockmq/scan/lidar", b"[]")
+            await asyncio.sleep(0.2)
+        return robot.report()["commands"][0]["value"]
+
+    def problems():
+        return [problem["what"] for problem in robot.report()["problems"]]
+
+    async with LocalFleet() as fleet:
+        robot = await fleet.add_device(curve_settings())
+        assert await speed_after("false") == 1.5
+        assert await speed_after(STOP) == 0
+        assert problems() == ["the robot is told to stop"]
+        await robot.node.publish("local/flockmq/motors", b'{"stopped": true}')
+        await asyncio.sleep(2)
+        assert problems() == ["the robot is stopped"]
+        assert await speed_after(GO) == 1.5

@@ -1,0 +1,253 @@
+"""The map in a real Chromium."""
+
+import asyncio
+import json
+
+import pytest
+
+from flockmq.features.http.page.caption import CAPTION_TOPIC
+from flockmq.features.http.page.plan import FloorPlan
+from flockmq.features.http.part import HttpPart
+from flockmq_agent.contract.messages import Inference, ModelStatus, encode
+from flockmq_agent.contract.payloads.command import CommandStatus
+from flockmq_agent.core.config.tables.floor import PlanConfig
+from flockmq_agent.world.floor.observing import POSE_REPORT
+from tests.features.history.stopping import CAMERA, hall_after_a_stop
+from tests.features.http.page.measures import CLIPPED
+from tests.features.http.page.pages import (
+    heartbeat,
+    landmark,
+    layout,
+    link,
+    obstacle,
+    rectangle,
+    resources,
+    scan,
+    track,
+    white_png,
+)
+
+pytestmark = pytest.mark.slow
+
+PERSON = track("1-a", "person", 10, 5)
+"""In the middle of the plan, and so of the canvas."""
+HALL = (
+    layout("camera", (1, 1, 0.5), press=rectangle(9, 4, 11, 6), dock=rectangle(16, 1, 19, 3)),
+    scan("camera", PERSON, covers=rectangle(1, 1, 12, 9)),
+    scan("robot", PERSON, sensor="lidar"),
+    scan("robot", sensor=POSE_REPORT, pose=(14, 7, 3)),
+    landmark("2-b", "pallet", 15, 2),
+)
+
+
+@pytest.mark.long_cases
+@pytest.mark.parametrize(("width", "height"), [(1440, 900), (390, 844)])
+def test_map_is_on_the_first_screen_and_a_click_says_who_sees_an_object(
+    run, tmp_path, width, height
+):
+    async def story(here, page):
+        errors = []
+        page.on("pageerror", errors.append)
+        await page.set_viewport_size({"width": width, "height": height})
+        for topic, payload in HALL:
+            here.node.publish_nowait(topic, payload)
+        await page.goto("/")
+        await page.get_by_role(
+            "img", name="1 \u00d7 pallet and 1 \u00d7 person; 2 observers"
+        ).wait_for()
+        await page.locator("#map img").wait_for()
+        await page.locator("#figures div", has_text="Objects2").wait_for()
+        assert await page.locator("#obstacles").is_hidden()
+        assert await page.locator("#map .zones li").all_text_contents() == [
+            "dockunwatched",
+            "press1",
+        ]
+        await page.locator("#map .objects li", has_text="palletremembered").wait_for()
+        canvas = page.locator("#map canvas")
+        assert (await canvas.bounding_box())["y"] < height - 200
+        await canvas.click()
+        await page.get_by_text("seen by camera and robot/lidar").wait_for()
+        await page.get_by_label("Follow a robot").select_option("robot")
+        await page.evaluate("new Promise(requestAnimationFrame)")
+        await canvas.click()
+        await page.locator("#sheet h2", has_text="robot").wait_for()
+        assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        assert not errors
+
+    (tmp_path / "hall.png").write_bytes(white_png())
+    plan = FloorPlan("hall", PlanConfig(str(tmp_path / "hall.png"), (0, 0, 20, 10)))
+    run(story, tmp_path / "state", plan=plan)
+
+
+def running(device, **result):
+    """Return the messages of a device that runs version 2 of a model, with this result."""
+    model = {"name": "net", "version": "2", "at_ms": 0}
+    status = ModelStatus(
+        **model, manifest="0" * 64, sha256="0" * 64, state="active", reason="", running="2", refused={}
+    )  # fmt: skip
+    inference = Inference(**model, tick_s=0, horizon_s=0, latency_ms=1, state_age_ms=0, **result)
+    return (
+        heartbeat(device),
+        (f"flock/v1/town/model-status/{device}/net", encode(status)),
+        (f"flock/v1/town/inference/{device}/net", encode(inference)),
+    )
+
+
+def test_map_has_links_versions_and_results_and_counts_objects_by_kind(run, tmp_path):
+    cars = [track(f"{number}-a", "car", 3 * number, 5) for number in range(1, 61)]
+    messages = (
+        layout("east", (90, 1, 0)), layout("west", (1, 1, 0)), link("east", "west"), scan("east", *cars),
+        *running("east", forecast=(1.234, 2, 3, 4, 5)),
+        layout("north", (45, 9, 0)),
+        *running("north", forecast=(0.5, 1, 2), outputs={"speed": [[0.5]], "goal": [[1.0, 2.0]]}),
+        *running("west", forecast=(), classes={"owl": 0.9, "hawk": 0.06, "jay": 0.02, "hen": 0.01}),
+    )  # fmt: skip
+
+    async def repeat(here):
+        while True:
+            for message in messages:
+                here.node.publish_nowait(*message)
+            await asyncio.sleep(0.5)
+
+    async def story(here, page):
+        repeating = asyncio.create_task(repeat(here))
+        await page.goto("/")
+        for result in (
+            "forecast 1.23 2 3 4 …",
+            "speed 0.5 · goal 1 2",
+            "owl 0.9 · hawk 0.06 · jay 0.02",
+        ):
+            await page.locator("#map").get_by_text(f"net version 2 {result}").wait_for()
+            await page.locator("#devices").get_by_text(result, exact=True).wait_for()
+        await page.locator("#map .legend .link").wait_for()
+        await page.locator("#map .legend .thing").wait_for()
+        legend = await page.locator("#map .legend li:has(i):visible").all_text_contents()
+        assert legend == ["car", "device", "link", "unwatched"]
+        await page.locator("#map .objects li").get_by_text("60 \u00d7 car").click()
+        await page.locator("#map .picked").get_by_text("seen by east").wait_for()
+        assert await page.locator("#map .objects li").count() == 1
+        repeating.cancel()
+
+    run(story, tmp_path)
+
+
+def test_ground_is_hatched_only_on_a_map_that_has_had_scans(run, tmp_path):
+    is_hatched = """canvas => {
+        const { data } = canvas.getContext("2d").getImageData(20, 20, 20, 20);
+        return data.some(Boolean);
+    }"""
+
+    async def story(here, page):
+        for device in "bc":
+            here.node.publish_nowait(*obstacle(device, "7", x_m=1, y_m=2, frame="hall"))
+        await page.goto("/")
+        await page.locator("#map .objects").get_by_text("7 of b and 7 of c").wait_for()
+        await page.locator("#map .objects").get_by_role("button").click()
+        await page.locator("#map .picked", has_text="car 7reported by").wait_for()
+        assert await page.locator("#map .legend .unwatched").is_hidden()
+        assert not await page.locator("#map canvas").evaluate(is_hatched)
+
+        # A page that is opened after the last scanner has failed must not show its ground as free.
+        here.world.floor_state.note_scanned("hall")
+        here.node.publish_nowait(*obstacle("b", "8", x_m=2, y_m=2, frame="hall"))
+        await page.reload()
+        await page.locator("#map .legend .unwatched").wait_for()
+        await page.wait_for_function(is_hatched, arg=await page.query_selector("#map canvas"))
+
+    run(story, tmp_path)
+
+
+def test_page_without_coordinates_has_no_map_but_shows_a_caption_as_text(run, tmp_path):
+    async def story(here, page):
+        here.node.publish_nowait(*obstacle("b", "o-1"))
+        await page.goto("/")
+        await page.locator("#obstacles").get_by_text("1 \u00d7 car").wait_for()
+        assert await page.locator("#map").is_hidden()
+        caption = {"text": "<b>A robot</b> slows down.", "command": "mosquitto_sub -t robots/#"}
+        await here.node.publish(CAPTION_TOPIC, json.dumps(caption).encode(), retained=True)
+        for text in caption.values():
+            await page.locator("#caption").get_by_text(text).wait_for()
+
+    run(story, tmp_path)
+
+
+def test_robot_shows_its_newest_command_and_why_it_falls_back(run, tmp_path):
+    async def drive(here):
+        while True:
+            here.node.publish_nowait(*heartbeat("robot"))
+            here.node.publish_nowait("robots/r1/speed", b"0.8125001")
+            await asyncio.sleep(0.5)
+
+    def announce(here, value, why=""):
+        commands = (CommandStatus("robots/r1/speed", value, why),)
+        here.node.publish_nowait(*resources("robot", 0, commands=commands))
+
+    async def story(here, page):
+        for topic, payload in HALL:
+            here.node.publish_nowait(topic, payload)
+        announce(here, 1.5)
+        driving = asyncio.create_task(drive(here))
+        await page.goto("/")
+        robot = page.locator("#map .placed li", has_text="robot")
+        await robot.get_by_text("speed 0.81", exact=True).wait_for()
+        announce(here, 0.2, "the camera is silent")
+        await robot.get_by_text("speed 0.2, fallback").wait_for()
+        await robot.get_by_role("button").click()
+        await (
+            page.locator("#sheet")
+            .get_by_text("0.2, the fallback, because the camera is silent")
+            .wait_for()
+        )
+        driving.cancel()
+
+    run(story, tmp_path)
+
+
+def test_stop_of_another_device_is_shown_on_a_map_of_nav2(in_browser, tmp_path):
+    async def story(page):
+        errors = []
+        page.on("pageerror", lambda error: errors.append(error.message))
+        floor = CAMERA | {"plan": {"file": str(tmp_path / "map.yaml")}}
+        async with hall_after_a_stop(tmp_path, http={"port": 0}, floor=floor) as (_, gate):
+            await page.goto(f"http://127.0.0.1:{gate._parts.require(HttpPart).port}/")
+            await page.get_by_role("button", name="Show stops").click()
+            stop = page.locator("#stops li", has_text="r1 stopped").last
+            await stop.get_by_text("input x: 0.75").wait_for()
+            await stop.get_by_role("button").click()
+            await page.get_by_text("Not live").wait_for()
+            await page.locator("#map .placed").get_by_text("speed 1", exact=True).wait_for()
+            person = page.locator("#map .objects").get_by_role("button", name="person")
+            await person.click()
+            await page.get_by_text("seen by gate/door").wait_for()
+            await page.locator("#map img").wait_for()
+            await page.get_by_role("button", name="Back to now").click()
+            await person.wait_for(state="hidden")
+        assert not errors
+
+    (tmp_path / "map.pgm").write_bytes(b"P5 3 2 255\n\xcd\xfe\xfe\xfe\xfe\xfe")
+    (tmp_path / "map.yaml").write_text("{image: map.pgm, resolution: 6, origin: [-9, -6, 0]}")
+    in_browser(story)
+
+
+@pytest.mark.long_cases
+@pytest.mark.parametrize(("width", "height"), [(1366, 768), (1440, 900), (390, 844)])
+def test_problems_above_the_map_are_shown_whole(run, tmp_path, width, height):
+    problems = [
+        {"kind": "sensor", "device": name, "what": f"door {name} is silent", "why": "it is stuck " * 12, "do": "oil it"}
+        for name in "abcdef"
+    ]  # fmt: skip
+
+    async def story(here, page):
+        await page.set_viewport_size({"width": width, "height": height})
+        await here.node.publish(CAPTION_TOPIC, b'{"text": "A hall"}', retained=True)
+        here.problems.update = lambda _report: problems
+        for topic, payload in HALL:
+            here.node.publish_nowait(topic, payload)
+        await page.goto("/")
+        await page.locator("#map canvas").wait_for()
+        await page.locator("#verdict li").nth(4).wait_for()
+        assert await page.locator("#verdict").evaluate(CLIPPED) == []
+        await page.get_by_text("more problems").click()
+        await page.locator("#verdict li").first.wait_for(state="hidden")
+
+    run(story, tmp_path)
