@@ -30,7 +30,7 @@ from bench.common.result import BenchResult
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq.features.cameras.capture.reader import Picture
+    from flockmq.features.cameras.frames import Picture
 
 __all__ = ["run"]
 

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from bench.common.result import Figure
-    from flockmq.features.cameras.detection.detections import Box
+    from flockmq.features.cameras.geometry.overlaps import Box
 
 __all__ = ["run"]
 

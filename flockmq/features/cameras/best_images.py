@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from collections import Counter
     from collections.abc import Sequence
 
-    from flockmq.features.cameras.capture.reader import Frame, Picture
-    from flockmq.features.cameras.detection.detections import Box
+    from flockmq.features.cameras.frames import Frame, Picture
+    from flockmq.features.cameras.geometry.overlaps import Box
     from flockmq.features.cameras.options import Options
     from flockmq.features.cameras.tracking.tracker import Track
     from flockmq_agent.core.interfaces.images import Points, Renderer

@@ -25,8 +25,9 @@ from flockmq_agent.world.floor.geometry import contains
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from flockmq.features.cameras.detection.detections import Box, Detection
+    from flockmq.features.cameras.detection.detections import Detection
     from flockmq.features.cameras.geometry.ground import Flags
+    from flockmq.features.cameras.geometry.overlaps import Box
     from flockmq.features.cameras.options import Options
     from flockmq.features.cameras.tracking.tracker import Track
     from flockmq_agent.contract.payloads.floor import Polygon

@@ -22,7 +22,8 @@ from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq.features.cameras.detection.detections import Box, Detection
+    from flockmq.features.cameras.detection.detections import Detection
+    from flockmq.features.cameras.geometry.overlaps import Box
     from flockmq.features.cameras.tracking.lens import Lens
     from flockmq.features.cameras.tracking.tracker import Track
     from flockmq.features.tracking.kalman import Covariance

@@ -13,7 +13,7 @@ import numpy as np
 if TYPE_CHECKING:
     import numpy.typing as npt
 
-    from flockmq.features.cameras.capture.reader import Frame, Picture
+    from flockmq.features.cameras.frames import Frame, Picture
 
 CELL: Final = 8
 """The side of a cell, in pixels of the model's input: the stride of detectors' finest grid."""

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from flockmq.features.cameras.capture.opencv import prepared
 from flockmq.features.cameras.capture.photo import PHOTO_BYTES_MAX
-from flockmq.features.cameras.capture.reader import Frame
 from flockmq.features.cameras.capture.rotation import rotated
 from flockmq.features.cameras.detection.detections import match_names
 from flockmq.features.cameras.detection.detector import Detector
@@ -26,6 +25,7 @@ from flockmq.features.cameras.detection.model import (
     ModelDescription,
     ModelSettings,
 )
+from flockmq.features.cameras.frames import Frame
 from flockmq.features.cameras.tracking.regions import foot_of
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.interfaces.backend import InferenceError
@@ -41,8 +41,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
 
-    from flockmq.features.cameras.capture.reader import Picture
     from flockmq.features.cameras.detection.detections import Detection
+    from flockmq.features.cameras.frames import Picture
     from flockmq.features.cameras.geometry.polygons import Point
     from flockmq.features.cameras.options import Options
     from flockmq_agent.models.manifest import Draft

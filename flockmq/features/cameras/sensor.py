@@ -31,7 +31,7 @@ from flockmq.features.cameras.capture.advice import advice_for
 from flockmq.features.cameras.capture.arrivals import STOPPED_INTERVALS, Arrivals
 from flockmq.features.cameras.capture.libraries import opener_for
 from flockmq.features.cameras.capture.opening import camera_opener, checked_source
-from flockmq.features.cameras.capture.reader import Capture, Frame
+from flockmq.features.cameras.capture.reader import Capture
 from flockmq.features.cameras.capture.source import SourceKind, source_of
 from flockmq.features.cameras.detection.detector import Detector
 from flockmq.features.cameras.detection.letterbox import Masks, refitted
@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from flockmq.features.cameras.detection.detections import Detection
     from flockmq.features.cameras.detection.model import DetectionModel, ModelSettings
     from flockmq.features.cameras.detection.model_source import ModelSource
+    from flockmq.features.cameras.frames import Frame
     from flockmq.features.cameras.tracking.tracker import Track
     from flockmq.features.offloading.fleet_models import SharedModels
     from flockmq_agent.contract.payloads.resources import ModelUse

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import numpy as np
 
+from flockmq.features.offloading.query import OffloadQuery
 from flockmq.features.offloading.scheduling.latency_estimate import LatencyEstimate
-from flockmq.features.offloading.strategies.base import OffloadQuery
 from flockmq.features.offloading.wire.messages import DelegatedDecision
 from flockmq_agent.core.interfaces.backend import is_finite
 from flockmq_agent.engine.results import InputRefused

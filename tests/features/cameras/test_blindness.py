@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 
-from flockmq.features.cameras.capture.reader import Frame
+from flockmq.features.cameras.frames import Frame
 from flockmq.features.cameras.options import Options
 from flockmq.features.cameras.sensor import CameraSensor
 from flockmq.features.cameras.sight.blindness import Blindness

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from flockmq.cli.commands.model.detectors import describe_detector
-from flockmq.cli.commands.model.pack import DetectorOptions
+from flockmq.cli.commands.model.packing_options import DetectorOptions
 from flockmq.features.cameras.detection.class_names import name_classes
 from flockmq.features.cameras.detection.model import (
     DetectionModel,

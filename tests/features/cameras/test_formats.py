@@ -4,10 +4,10 @@ import msgspec
 import numpy as np
 import pytest
 
-from flockmq.features.cameras.capture.reader import Frame
 from flockmq.features.cameras.detection.detector import Detector
 from flockmq.features.cameras.detection.formats import FORMATS, Format
 from flockmq.features.cameras.detection.model_files import ImageSizeError, as_detector
+from flockmq.features.cameras.frames import Frame
 from flockmq.features.cameras.geometry.overlaps import overlaps
 from flockmq.features.cameras.options import Options
 from flockmq_agent.contract.errors import SensorError

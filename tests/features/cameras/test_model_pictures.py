@@ -8,7 +8,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from flockmq.features.cameras.capture.reader import Frame
+from flockmq.features.cameras.frames import Frame
 from flockmq.features.cameras.model_pictures.part import ModelPicturesPart
 from flockmq.features.cameras.tracking.tracker import Track
 from flockmq.features.rules.rule import Rule

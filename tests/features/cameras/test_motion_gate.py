@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from flockmq.features.cameras.capture.reader import Frame
+from flockmq.features.cameras.frames import Frame
 from flockmq.features.cameras.motion_gate import MotionGate
 
 S = 10**9

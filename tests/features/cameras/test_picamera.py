@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 from flockmq.features.cameras.capture import reader as capture
-from flockmq.features.cameras.capture.reader import FrameSize, SourceLost
+from flockmq.features.cameras.capture.reader import SourceLost
 from flockmq.features.cameras.capture.rotation import RotatedSource
 from flockmq.features.cameras.capture.source import source_of
-from flockmq.features.cameras.detection.formats import ImageFit
+from flockmq.features.cameras.frames import FrameSize, ImageFit
 from flockmq.features.cameras.sensor import make
 from flockmq_agent.contract.errors import SensorError
 from tests.features.cameras.lot import OBSTACLE, looking

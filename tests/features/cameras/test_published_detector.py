@@ -7,13 +7,13 @@ import numpy as np
 import pytest
 
 from flockmq.features.cameras import sensor
-from flockmq.features.cameras.capture.reader import Frame, FrameSize
-from flockmq.features.cameras.detection.formats import JOINED, ImageFit
+from flockmq.features.cameras.detection.formats import JOINED
 from flockmq.features.cameras.detection.model import (
     DetectionModel,
     ModelDescription,
     ModelSettings,
 )
+from flockmq.features.cameras.frames import Frame, FrameSize, ImageFit
 from flockmq.features.cameras.sight.repeats import Repeats
 from flockmq.testing import LocalFleet
 from flockmq_agent.contract.errors import ConfigError

@@ -5,10 +5,10 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from flockmq.features.cameras.capture.reader import Frame
 from flockmq.features.cameras.detection.detections import Detection
 from flockmq.features.cameras.detection.letterbox import Masks
 from flockmq.features.cameras.floor_view import FloorView
+from flockmq.features.cameras.frames import Frame
 from flockmq.features.cameras.options import Options
 from flockmq.features.cameras.sight.blindness import Blindness
 from flockmq.features.cameras.sight.check import SightCheck

@@ -9,11 +9,11 @@ import numpy as np
 import pytest
 from ai_edge_litert import schema_py_generated as schema
 
-from flockmq.features.cameras.capture.reader import Frame
 from flockmq.features.cameras.detection import shared_worker
 from flockmq.features.cameras.detection.class_names import own_labels
 from flockmq.features.cameras.detection.detector import Detector
 from flockmq.features.cameras.detection.letterbox import GREY
+from flockmq.features.cameras.frames import Frame
 from flockmq.features.cameras.options import Options
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.engine.edge_tpu.runner import EdgeTpuPreference

@@ -16,6 +16,7 @@ from flockmq.cli.arguments import (
 )
 from flockmq.cli.connection.options import (
     ConnectionOptions,
+    connects_to_any_device,
     connects_to_device,
     run_async,
 )
@@ -333,6 +334,53 @@ def keep(via: RequiredVia, backbone: ToBackbone = False, directory: Directory = 
         load_hook("flockmq fleet keep --backbone")(directory, via)
     else:
         ca.keep(lambda: ca.renew(directory, (), None, via))
+
+
+@app.command()
+@connects_to_any_device
+def calibrate(
+    camera: Annotated[
+        str, typer.Argument(help="DEVICE, or DEVICE/SENSOR if it has several cameras.")
+    ],
+    connection: ConnectionOptions,
+    save: Annotated[bool, typer.Option("--save", help="Save the result without asking.")] = False,
+) -> None:
+    """Calibrate a camera automatically against other observers.
+
+    Walk a wide figure of eight through its view for 30 s, on ground that another observer covers. See
+    docs/features/cameras.md.
+    """
+    import asyncio
+
+    from flockmq.cli.commands.fleet.calibrate import calibrate as do_calibrate
+
+    asyncio.run(do_calibrate(connection.target(), camera, saves=save))
+
+
+@app.command()
+def backbone(
+    hosts: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="HOST...", help="Addresses and names at which gateways reach the broker."
+        ),
+    ],
+    out: Annotated[Path, path_option(help="Folder to create or update.")] = Path("backbone"),
+    folder: Annotated[
+        str, typer.Option(help="Where the files will be on the broker's machine; by default --out.")
+    ] = "",
+    nats: Annotated[
+        bool, typer.Option("--nats", help="Configure a nats-server on each HOST instead.")
+    ] = False,
+    directory: Directory = CA,
+) -> None:
+    """Prepare the broker that joins the fleet's sites.
+
+    Generates the configuration, certificate and access rules for Mosquitto.
+    """
+    from flockmq.cli.commands.fleet.backbone.backbone import prepare
+
+    prepare(directory, [host_of("HOST", host) for host in hosts], out, folder, nats=nats)
 
 
 @app.command()

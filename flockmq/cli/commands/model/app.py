@@ -48,6 +48,8 @@ from flockmq.cli.commands.model.publish_options import (
 from flockmq.cli.connection.options import (
     ConnectionOptions,
     connects_to_any_device,
+    connects_to_device,
+    run_async,
 )
 from flockmq.features.part_table import load_hook
 from flockmq_agent.contract.text.typed_values import expanded
@@ -147,7 +149,7 @@ def pack(
     from flockmq.cli.commands.model.model_options import (
         parse_model_options,
     )
-    from flockmq.cli.commands.model.pack import DetectorOptions, ExampleOptions
+    from flockmq.cli.commands.model.packing_options import DetectorOptions, ExampleOptions
     from flockmq.cli.output.text import print_result
     from flockmq_agent.models.manifest import RolloutPolicy
     from flockmq_agent.models.packing.builder import VersionDescription
@@ -379,6 +381,102 @@ def history(
     from flockmq.cli.commands.model.history import history as model_history
 
     model_history(connection.target(), name, as_json=json)
+
+
+@app.command()
+def detect(
+    photo: Annotated[
+        Path, typer.Argument(parser=expanded, metavar="PHOTO", help="A JPEG or PNG file.")
+    ],
+    config: Annotated[Path, device_file_option(help="The device's config file.")] = Path(
+        "device.toml"
+    ),
+    sensor: Annotated[
+        str | None, typer.Option(help="Name of the camera, if there are several.")
+    ] = None,
+    out: Annotated[
+        Path | None,
+        path_option("-o", "--out", help="Image to create, with objects, zones and lines drawn."),
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Show what a configured camera would detect in a photo."""
+    from flockmq.cli.commands.model.detect import detect as do_detect
+
+    do_detect(photo, config, sensor, out, as_json=json)
+
+
+@app.command()
+@connects_to_device
+def teach(
+    label: Annotated[str, typer.Argument(metavar="NAME", help="Label of the last readings.")],
+    connection: ConnectionOptions,
+    seconds: Annotated[
+        float, number_option(min=0.1, max=60, help="How many seconds of readings to label.")
+    ] = 5.0,
+    json: Json = False,
+) -> None:
+    """Label a device's last readings, so that it learns from them."""
+    from flockmq.cli.commands.model.learning.teach import teach as do_teach
+
+    run_async(do_teach(connection.target(), label, seconds, as_json=json))
+
+
+@app.command()
+@connects_to_device
+def labels(
+    connection: ConnectionOptions,
+    forget: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Delete the device's examples of this label.")
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Show which labels a device knows, and who taught them."""
+    from flockmq.cli.commands.model.learning.teach import forget as do_forget
+    from flockmq.cli.commands.model.learning.teach import labels as do_labels
+
+    target = connection.target()
+    if forget is None:
+        run_async(do_labels(target, as_json=json))
+    else:
+        run_async(do_forget(target, forget, as_json=json))
+
+
+@app.command()
+@connects_to_any_device
+def refit(
+    package: Annotated[
+        str, typer.Argument(metavar="PACKAGE", help="Folder of the version that the devices run.")
+    ],
+    connection: ConnectionOptions,
+    version: Annotated[str, typer.Option(help="Name of the new version, up to 32 characters.")],
+    examples: Annotated[
+        Path | None,
+        path_option(
+            help="Folder with a subfolder of examples for each class, as for `pack`. No device then takes part."
+        ),
+    ] = None,
+    out: Annotated[
+        Path | None,
+        path_option("-o", "--out", help="Folder to create; by default NAME-VERSION."),
+    ] = None,
+    within: Annotated[
+        float, number_option(min=0.1, max=86_400, help="Seconds that a device may take for a step.")
+    ] = 600,
+    json: Json = False,
+) -> None:
+    """Improve a classifier with examples from devices or a folder.
+
+    Each device fits the last layer on its teacher's answers and taught labels, and no example leaves it. The package is
+    written only if most devices improve on examples that they have held back. It is not published.
+
+    In a fleet with certificates, this requires an operator's --identity, except with --examples.
+    """
+    from flockmq.cli.commands.model.learning.refit import refit as run
+    from flockmq.cli.output.text import print_result
+
+    source = examples or connection.target()
+    print_result(lambda: run(package, version, out, source, within), as_json=json)
 
 
 @app.command("list")

@@ -9,7 +9,7 @@ import msgspec
 from flockmq.cli.output.text import print_line
 from flockmq.features.cameras.capture.libraries import OPENCV
 from flockmq.features.cameras.detection.class_names import right_names
-from flockmq.features.cameras.detection.formats import JOINED, Format, ImageFit
+from flockmq.features.cameras.detection.formats import JOINED, Format
 from flockmq.features.cameras.detection.model import (
     DetectionModel,
     ModelDescription,
@@ -23,6 +23,7 @@ from flockmq.features.cameras.detection.model_files import (
     suits,
     with_image_size,
 )
+from flockmq.features.cameras.frames import ImageFit
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.engine.model_kinds import Kind, kind_of
 from flockmq_agent.engine.runtimes.stated_classes import NOTHING_STATED, stated_classes
@@ -36,8 +37,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from flockmq.cli.commands.model.pack import DetectorOptions
-    from flockmq.features.cameras.capture.reader import Picture
+    from flockmq.cli.commands.model.packing_options import DetectorOptions
+    from flockmq.features.cameras.frames import Picture
     from flockmq_agent.models.manifest import Draft
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import math
 import shlex
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -20,6 +20,7 @@ from flockmq.cli.commands.model.model_options import (
     softmax_position,
 )
 from flockmq.cli.commands.model.package_names import find_package
+from flockmq.cli.commands.model.packing_options import DetectorOptions, ExampleOptions
 from flockmq.cli.output.progress import waiting
 from flockmq.cli.output.runtime_output import without_info_lines
 from flockmq.cli.output.text import print_line
@@ -46,36 +47,13 @@ from flockmq_broker.api.security import ManifestSignatureError, ModelKey
 from flockmq_broker.api.topics import is_id, model_topic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
     from pathlib import Path
 
     from flockmq.cli.connection.connect import Target
     from flockmq_agent.core.interfaces.backend import Backend
     from flockmq_agent.models.manifest import Variant
     from flockmq_agent.models.packing.builder import VersionDescription
-
-
-class DetectorOptions(NamedTuple):
-    """The command-line options that describe a detection model."""
-
-    format: str = ""
-    """The detector's output format; empty if the model is not a detector."""
-    labels: Path | None = None
-    size: tuple[int, int] | None = None
-    """Width and height of the input images, if the model file does not fix them."""
-    tolerates: Callable[[Draft, set[str]], bool] = lambda *_: False
-    """Tells whether a version is packed although its labels contradict its file, given the names that are right."""
-    own_keys: tuple[str, ...] = ()
-    """See `Draft.own_keys`."""
-
-
-class ExampleOptions(NamedTuple):
-    """The command-line options for example inputs."""
-
-    folder: Path | None = None
-    """The folder with a subfolder of example inputs for each label."""
-    output: str = ""
-    """Name of the model output that has the features; may be empty if there is only one output."""
 
 
 def pack(

@@ -12,7 +12,8 @@ from flockmq.cli.apps.swarm.pack_options import CAMERA_KEYS, PackOptions, as_key
 from flockmq.cli.commands.model.model_options import (
     parse_model_options,
 )
-from flockmq.cli.commands.model.pack import DetectorOptions, ExampleOptions, pack
+from flockmq.cli.commands.model.pack import pack
+from flockmq.cli.commands.model.packing_options import DetectorOptions, ExampleOptions
 from flockmq.cli.output.runtime_output import without_info_lines
 from flockmq.cli.output.text import print_line
 from flockmq_agent.contract.errors import ConfigError, ModelUnusable

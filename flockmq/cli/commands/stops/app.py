@@ -38,25 +38,3 @@ def stops(
     from flockmq.cli.commands.stops.stops import print_stops
 
     run_async(print_stops(connection.target(), name, at, as_json=json))
-
-
-@app.command()
-@connects_to_device
-def release(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Id of the robot's device.")],
-    connection: ConnectionOptions,
-    everywhere: Annotated[
-        bool,
-        typer.Option(
-            "--all", help="Also forget the distant lost objects, whose places you have checked."
-        ),
-    ] = False,
-) -> None:
-    """Let a blocked robot resume, once you have checked its path.
-
-    The robot forgets the lost objects and failed cameras within 5 m, or within the range of its inputs up to 10 m, and
-    says what it has kept. It still stops for whatever is detected. Ask any device of its site, as an operator.
-    """
-    from flockmq.cli.commands.release.release import release_robot
-
-    run_async(release_robot(connection.target(), name, is_everywhere=everywhere))

@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq.cli.apps.swarm.models import numbers_in
-from flockmq.cli.commands.model.pack import DetectorOptions
+from flockmq.cli.commands.model.packing_options import DetectorOptions
 from flockmq.cli.commands.model.publish import fetch_lineage
 from flockmq.cli.output.progress import waiting
 from flockmq.features.part_table import load_hook

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 
 from flockmq.cli.commands.model.detectors import describe_detector, prepare_detector
-from flockmq.cli.commands.model.pack import DetectorOptions
+from flockmq.cli.commands.model.packing_options import DetectorOptions
 from flockmq.cli.commands.swarm.compared_versions import Runnable
 from flockmq.cli.commands.swarm.film_counts import FilmCounts
 from flockmq.features.cameras.capture.libraries import OPENCV

@@ -13,8 +13,8 @@ from flockmq_agent.world.floor.cautious import detected_place
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq.features.cameras.detection.detections import Box
     from flockmq.features.cameras.geometry.camera import Array
+    from flockmq.features.cameras.geometry.overlaps import Box
     from flockmq_agent.world.floor.observing import Observing
 
 STEP_S: Final = 0.25

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
     from pathlib import Path
 
-    from flockmq.features.cameras.capture.reader import Picture
+    from flockmq.features.cameras.frames import Picture
 
 PARTS: Final = (8, 2, 13, 5, 10, 0, 15, 6, 11, 3, 9, 1, 14, 4, 12, 7)
 """The sixteenths of a film, in an order in which the first few already cover it."""

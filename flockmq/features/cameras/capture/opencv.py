@@ -36,13 +36,13 @@ from flockmq.features.cameras.capture.crop import cropped
 from flockmq.features.cameras.capture.photo import PhotoCapture, open_photo
 from flockmq.features.cameras.capture.reader import SourceLost
 from flockmq.features.cameras.capture.source import SourceKind
-from flockmq.features.cameras.detection.formats import ImageFit
 from flockmq.features.cameras.detection.letterbox import fitted
 from flockmq.features.cameras.detection.resampling import with_rows
+from flockmq.features.cameras.frames import ImageFit
 
 if TYPE_CHECKING:
-    from flockmq.features.cameras.capture.reader import FrameSize, Picture
     from flockmq.features.cameras.capture.source import Source
+    from flockmq.features.cameras.frames import FrameSize, Picture
     from flockmq_agent.core.config.tables.inputs import Crop
 
 OPEN_MS: Final = 20_000

@@ -17,7 +17,7 @@ from flockmq_agent.engine.tensors.picture_files import declared_pixels
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq.features.cameras.capture.reader import Picture
+    from flockmq.features.cameras.frames import Picture
 
 PHOTO_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum size of a photo: more than any camera's JPEG."""

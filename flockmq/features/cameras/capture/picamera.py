@@ -19,13 +19,13 @@ from picamera2 import Picamera2
 from flockmq.features.cameras.capture.crop import cropped, region_of
 from flockmq.features.cameras.capture.reader import SourceLost
 from flockmq.features.cameras.capture.scaling import region_at_size
-from flockmq.features.cameras.detection.formats import ImageFit
 from flockmq.features.cameras.detection.letterbox import fitted
+from flockmq.features.cameras.frames import ImageFit
 from flockmq_agent.engine.tensors.picture_tensor import resized
 
 if TYPE_CHECKING:
-    from flockmq.features.cameras.capture.reader import FrameSize, Picture
     from flockmq.features.cameras.capture.source import Source
+    from flockmq.features.cameras.frames import FrameSize, Picture
     from flockmq_agent.core.config.tables.inputs import Crop
 
 SILENT_S: Final = 5.0

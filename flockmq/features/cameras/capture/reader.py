@@ -20,24 +20,19 @@ import threading
 import time
 import zlib
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol, TypeAlias
-
-import numpy as np
-import numpy.typing as npt
+from typing import TYPE_CHECKING, Final, Literal, Protocol, TypeAlias
 
 from flockmq.features.cameras.capture.arrivals import Arrivals
 from flockmq.features.cameras.capture.stream_lag import StreamLag
+from flockmq.features.cameras.frames import Frame, FrameSize, Picture
 from flockmq_broker.api.runtime import get_logger, start_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq.features.cameras.detection.formats import ImageFit
 
 logger = get_logger(__name__)
 
-Picture: TypeAlias = npt.NDArray[np.uint8]
-"""RGB, shape (height, width, 3)."""
 State: TypeAlias = Literal["opening", "delivering", "away"]
 
 PAUSE_S: Final = 0.5
@@ -61,14 +56,6 @@ JOIN_S: Final = 1.0
 
 class SourceLost(Exception):
     """A source cannot be opened or delivers no more frames. The message gives the reason and contains no secret."""
-
-
-class FrameSize(NamedTuple):
-    """The input of a model, and how frames are fitted into it."""
-
-    width: int
-    height: int
-    placing: ImageFit
 
 
 class Opened(Protocol):
@@ -95,28 +82,6 @@ class Opened(Protocol):
 
     def close(self) -> None:
         """Close the source."""
-
-
-class Frame(NamedTuple):
-    """One captured image."""
-
-    picture: Picture
-    captured_ns: int
-    """Monotonic time when the driver delivered it."""
-    aspect: float = 1.0
-    """See `Opened.aspect`."""
-    whole: Picture | None = None
-    """See `Opened.whole`."""
-    lag_ns: int = 0
-    """How far its stream had fallen behind by then."""
-    is_live: bool = True
-    """False for a frame of a recording."""
-    is_stamped: bool = False
-    """Whether it has a timestamp, as the frames of a video stream do."""
-    size: FrameSize | None = None
-    """What `Capture.size` was when it was taken."""
-    pause_ms: float = 0.0
-    """For how long its camera had shown nothing new by then (`sight/blindness.py`)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,8 @@ import numpy as np
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq.features.cameras.capture.reader import FrameSize, Opened, Picture
+    from flockmq.features.cameras.capture.reader import Opened
+    from flockmq.features.cameras.frames import FrameSize, Picture
     from flockmq_agent.core.config.tables.inputs import Crop
 
 

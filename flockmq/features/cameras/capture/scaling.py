@@ -14,13 +14,13 @@ import numpy as np
 from flockmq.features.cameras.capture.crop import cropped
 from flockmq.features.cameras.capture.libraries import opener_for
 from flockmq.features.cameras.capture.source import SourceKind
-from flockmq.features.cameras.detection.formats import ImageFit
 from flockmq.features.cameras.detection.letterbox import fitted
+from flockmq.features.cameras.frames import ImageFit
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.engine.tensors.picture_tensor import resized
 
 if TYPE_CHECKING:
-    from flockmq.features.cameras.capture.reader import Picture
+    from flockmq.features.cameras.frames import Picture
     from flockmq_agent.core.config.tables.inputs import Crop
 
 SAMPLES: Final = 3

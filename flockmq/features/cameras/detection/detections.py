@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
-from flockmq.features.cameras.geometry.overlaps import SURVIVORS_MAX, overlaps
+from flockmq.features.cameras.geometry.overlaps import SURVIVORS_MAX, Box, overlaps
 from flockmq_agent.contract.text.names import shortened
 from flockmq_agent.engine.detection_outputs import BOX, KIND, SCORE
 from flockmq_agent.models.label_files.label_notations import (
@@ -44,8 +44,6 @@ SAME_MIN: Final = 0.8
 estimate."""
 
 _NAMELESS: Final = re.compile(r"class-\d{1,9}")
-
-Box = tuple[float, float, float, float]
 
 
 class Detection(NamedTuple):

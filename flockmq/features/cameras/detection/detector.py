@@ -29,8 +29,8 @@ from flockmq_broker.api.runtime import cancel_and_wait, log_failure
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from flockmq.features.cameras.capture.reader import FrameSize
     from flockmq.features.cameras.detection.model_source import M, ModelSource
+    from flockmq.features.cameras.frames import FrameSize
     from flockmq.features.cameras.options import Options
     from flockmq_agent.core.interfaces.backend import InputArray
     from flockmq_agent.engine.results import InferenceResult

@@ -9,12 +9,13 @@ Sources: the papers and the exporters of YOLOv5 and later, YOLOX, DETR, RF-DETR,
 
 from __future__ import annotations
 
-from enum import Enum, StrEnum
+from enum import StrEnum
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
+from flockmq.features.cameras.frames import ImageFit
 from flockmq.features.cameras.geometry.overlaps import suppress
 from flockmq_agent.engine.detection_outputs import BOX, COLUMNS, KIND, SCORE
 
@@ -67,25 +68,6 @@ class Format(StrEnum):
     def is_yolo(self) -> bool:
         """Whether this is a YOLO, whose file may be ONNX or TFLite. An SSD is TFLite, and all others are ONNX."""
         return self in {Format.YOLO, Format.YOLO5, Format.YOLO_END2END, Format.YOLOX}
-
-
-class ImageFit(Enum):
-    """How an image is fitted into a model's input, which has another aspect ratio."""
-
-    STRETCHED = "stretched"
-    STRETCHED_SHARP = "stretched and sharp"
-    """Stretched, and shrunk without anti-aliasing. The undistorted modes do not anti-alias either."""
-    STRETCHED_AS_PILLOW = "stretched as Pillow does"
-    """Stretched with exactly the same result as Pillow, to the bit."""
-    CENTRED = "centred"
-    """Undistorted (letterboxed), with grey padding on two sides."""
-    TOP_LEFT = "top left"
-    """Undistorted, with grey padding below or on the right."""
-
-    @property
-    def distorts(self) -> bool:
-        """Whether the image is stretched to fill the whole input."""
-        return self not in {ImageFit.CENTRED, ImageFit.TOP_LEFT}
 
 
 class FormatMismatchError(ValueError):

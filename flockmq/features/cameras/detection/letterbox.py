@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from flockmq.features.cameras.detection.formats import ImageFit
+from flockmq.features.cameras.frames import ImageFit
 from flockmq.features.cameras.geometry.polygons import pixels_inside
 from flockmq_agent.engine.detection_outputs import BOX
 from flockmq_agent.engine.tensors.picture_tensor import resized
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     import numpy.typing as npt
 
-    from flockmq.features.cameras.capture.reader import Frame, FrameSize
+    from flockmq.features.cameras.frames import Frame, FrameSize
     from flockmq.features.cameras.geometry.polygons import Point
     from flockmq_agent.core.interfaces.backend import FloatArray
 

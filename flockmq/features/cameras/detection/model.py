@@ -15,22 +15,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
-from flockmq.features.cameras.capture.reader import FrameSize
 from flockmq.features.cameras.detection.class_names import (
     name_classes,
     own_labels,
     renumbered,
 )
 from flockmq.features.cameras.detection.detections import detections_of, match_names
-from flockmq.features.cameras.detection.formats import (
-    FORMATS,
-    JOINED,
-    Format,
-    FormatMismatchError,
-    ImageFit,
-)
+from flockmq.features.cameras.detection.formats import FORMATS, JOINED, Format, FormatMismatchError
 from flockmq.features.cameras.detection.letterbox import place, unpad_boxes
 from flockmq.features.cameras.detection.model_files import whole_cells
+from flockmq.features.cameras.frames import FrameSize, ImageFit
 from flockmq_agent.engine.detection_outputs import BOX, COLUMNS
 from flockmq_agent.engine.runtimes.stated_classes import NOTHING_STATED
 from flockmq_agent.engine.tensors.image_input import Pixels
@@ -41,9 +35,9 @@ from flockmq_broker.api.runtime import get_logger
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from flockmq.features.cameras.capture.reader import Frame, Picture
     from flockmq.features.cameras.detection.class_names import Contradiction
     from flockmq.features.cameras.detection.detections import Detection
+    from flockmq.features.cameras.frames import Frame, Picture
     from flockmq.features.cameras.options import Options
     from flockmq_agent.core.interfaces.backend import FloatArray, InputArray
     from flockmq_agent.engine.model_options import ChannelOrder, PixelScaling

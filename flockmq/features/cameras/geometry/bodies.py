@@ -23,8 +23,8 @@ from flockmq_agent.core.interfaces.sensor import FloorPlace
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from flockmq.features.cameras.detection.detections import Box
     from flockmq.features.cameras.geometry.camera import Camera
+    from flockmq.features.cameras.geometry.overlaps import Box
 
     Vector = tuple[float, float, float]
     Shape = Sequence[tuple[float, float]]

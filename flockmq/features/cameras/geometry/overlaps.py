@@ -17,6 +17,9 @@ SURVIVORS_MAX: Final = 300
 """Maximum objects in an image, as in Ultralytics' models, RT-DETR and RF-DETR."""
 
 
+Box = tuple[float, float, float, float]
+
+
 def overlaps(some: npt.ArrayLike, others: npt.ArrayLike) -> npt.NDArray[np.float64]:
     """Return the intersection over union, 0 to 1, of each box of `some` (rows) with each of `others` (columns)."""
     a = np.asarray(some, np.float64).reshape(-1, 1, 4)

@@ -12,7 +12,7 @@ from flockmq.features.cameras.capture.scaling import region_at_size
 from flockmq_agent.engine.tensors.picture_files import declared_pixels
 
 if TYPE_CHECKING:
-    from flockmq.features.cameras.capture.reader import Picture
+    from flockmq.features.cameras.frames import Picture
     from flockmq_agent.core.config.tables.inputs import Crop
 
 PIXELS_MAX: Final = 16_000_000

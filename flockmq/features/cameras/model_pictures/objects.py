@@ -29,7 +29,7 @@ from flockmq_agent.sensors.publisher import prefixed
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from flockmq.features.cameras.capture.reader import Frame, Picture
+    from flockmq.features.cameras.frames import Frame, Picture
     from flockmq.features.cameras.options import Options
     from flockmq.features.cameras.tracking.tracker import Track
     from flockmq_agent.core.config.tables.inputs import ObjectsInput

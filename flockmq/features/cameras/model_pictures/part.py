@@ -22,8 +22,9 @@ from typing import TYPE_CHECKING, Final
 from flockmq.features.cameras.capture.advice import advice_for
 from flockmq.features.cameras.capture.libraries import opener_for
 from flockmq.features.cameras.capture.opening import camera_opener, checked_source
-from flockmq.features.cameras.capture.reader import Capture, Frame
+from flockmq.features.cameras.capture.reader import Capture
 from flockmq.features.cameras.capture.source import SourceKind, source_of
+from flockmq.features.cameras.frames import Frame
 from flockmq.features.cameras.images.limits import SIDE_MAX
 from flockmq.features.cameras.model_pictures.recording import PictureRecording
 from flockmq.features.cameras.model_pictures.region import MaskedRegion
@@ -55,7 +56,7 @@ from flockmq_broker.api.topics import topic_names
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from flockmq.features.cameras.capture.reader import Picture
+    from flockmq.features.cameras.frames import Picture
     from flockmq.features.cameras.model_pictures.objects import ObjectPictures
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext

@@ -9,7 +9,7 @@ from flockmq.features.cameras.capture.scaling import region_at_size
 from flockmq.features.cameras.detection.letterbox import Masks
 
 if TYPE_CHECKING:
-    from flockmq.features.cameras.capture.reader import Picture
+    from flockmq.features.cameras.frames import Picture
     from flockmq_agent.core.config.tables.inputs import CameraInput
 
 

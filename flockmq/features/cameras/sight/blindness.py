@@ -32,7 +32,7 @@ from flockmq.features.cameras.sight.thumbnail import CAPTION, DIM, Thumbnail, un
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from flockmq.features.cameras.capture.reader import Frame
+    from flockmq.features.cameras.frames import Frame
     from flockmq_agent.core.interfaces.images import Points
 
 CHECK_S: Final = 0.25

@@ -49,10 +49,10 @@ if TYPE_CHECKING:
 
     import numpy.typing as npt
 
-    from flockmq.features.cameras.capture.reader import Frame
-    from flockmq.features.cameras.detection.detections import Box
     from flockmq.features.cameras.floor_view import FloorView
+    from flockmq.features.cameras.frames import Frame
     from flockmq.features.cameras.geometry.ground import Flags
+    from flockmq.features.cameras.geometry.overlaps import Box
     from flockmq.features.cameras.options import Options
 
 SETTLING_NS: Final = 500_000_000

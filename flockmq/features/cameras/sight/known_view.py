@@ -20,8 +20,8 @@ from flockmq.features.cameras.sight.thumbnail import CELLS, TILES, shrunk_to, wi
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq.features.cameras.detection.detections import Box
     from flockmq.features.cameras.geometry.ground import Flags
+    from flockmq.features.cameras.geometry.overlaps import Box
     from flockmq.features.cameras.sight.thumbnail import Grid, Thumbnail
 
 FOLLOW_S: Final = 60.0

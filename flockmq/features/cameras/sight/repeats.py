@@ -10,7 +10,7 @@ from flockmq.features.cameras.sight.faults import FROZEN, LATE, Fault
 from flockmq_agent.contract.limits import FROZEN_MS
 
 if TYPE_CHECKING:
-    from flockmq.features.cameras.capture.reader import Frame, FrameSize
+    from flockmq.features.cameras.frames import Frame, FrameSize
 
 BUFFERS: Final = 4
 """Recent pictures that do not count as new. A hung driver may cycle through its buffers, of which four are usual."""

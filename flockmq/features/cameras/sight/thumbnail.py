@@ -18,7 +18,7 @@ from flockmq.features.cameras.sight.faults import BLURRED, COVERED, DARK, DAZZLE
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from flockmq.features.cameras.capture.reader import Picture
+    from flockmq.features.cameras.frames import Picture
     from flockmq_agent.core.interfaces.images import Points
 
 Grid: TypeAlias = npt.NDArray[np.float32]

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from flockmq.features.cameras.detection.detections import Box
+    from flockmq.features.cameras.geometry.overlaps import Box
 
 DISTANCE_M_MAX: Final = 10_000.0
 """Maximum distance: the limit of the topic contract."""

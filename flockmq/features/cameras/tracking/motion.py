@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq.features.tracking.kalman import ConstantVelocityFilter, mahalanobis
 
 if TYPE_CHECKING:
-    from flockmq.features.cameras.detection.detections import Box
+    from flockmq.features.cameras.geometry.overlaps import Box
     from flockmq.features.tracking.kalman import Covariance
 
 X_ERROR: Final = 0.14

@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 
     import numpy.typing as npt
 
-    from flockmq.features.cameras.detection.detections import Box, Detection
+    from flockmq.features.cameras.detection.detections import Detection
+    from flockmq.features.cameras.geometry.overlaps import Box
 
 TRACKS_MAX: Final = 2 * SURVIVORS_MAX
 """Enough for all detections of two frames that have nothing in common."""

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from flockmq.features.offloading.other_models.interfaces import HelperInterfaces
+    from flockmq.features.offloading.query import OffloadQuery
     from flockmq.features.offloading.runner import InferenceJob, JobResult, JobRunner
     from flockmq.features.offloading.scheduling.worker_selection import RemoteWorkerSelector
-    from flockmq.features.offloading.strategies.base import OffloadQuery
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.core.optional_names.offloading import AskConfig
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq.features.offloading.other_models.consultant import Consultant
-    from flockmq.features.offloading.strategies.base import OffloadQuery
+    from flockmq.features.offloading.query import OffloadQuery
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.engine.results import InferenceResult
 

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from flockmq.features.offloading.strategies.base import OffloadPlan, answer_with_fallback
 
 if TYPE_CHECKING:
+    from flockmq.features.offloading.query import OffloadQuery
     from flockmq.features.offloading.runner import JobRunner
-    from flockmq.features.offloading.strategies.base import OffloadQuery
     from flockmq_agent.engine.results import InferenceResult
 
 

@@ -19,8 +19,8 @@ from flockmq_agent.engine.tensors.image_input import picture_layout
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
+    from flockmq.features.offloading.query import OffloadQuery
     from flockmq.features.offloading.runner import JobRunner
-    from flockmq.features.offloading.strategies.base import OffloadQuery
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.engine.results import InferenceResult
     from flockmq_agent.models.manifest import Manifest

@@ -22,12 +22,12 @@ from flockmq_broker.api.runtime import get_logger
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from flockmq.features.offloading.query import OffloadQuery
     from flockmq.features.offloading.runner import InferenceJob, JobRunner
     from flockmq.features.offloading.scheduling.worker_selection import (
         RemoteWorker,
         RemoteWorkerSelector,
     )
-    from flockmq.features.offloading.strategies.base import OffloadQuery
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.engine.results import InferenceResult
 

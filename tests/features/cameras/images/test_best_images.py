@@ -5,7 +5,7 @@ from collections import Counter
 import numpy as np
 import pytest
 
-from flockmq.features.cameras.capture.reader import Frame
+from flockmq.features.cameras.frames import Frame
 from flockmq.features.cameras.options import Options
 from flockmq.features.cameras.tracking.tracker import Track
 from flockmq_agent.core.interfaces.images import SeenObject

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-    from flockmq.cli.commands.model.pack import ExampleOptions
+    from flockmq.cli.commands.model.packing_options import ExampleOptions
     from flockmq_agent.core.interfaces.backend import Array, Backend, FloatArray
     from flockmq_agent.engine.model_kinds import Kind
     from flockmq_agent.models.manifest import Draft

@@ -1,1 +1,0 @@
-"""Canary rollout: a few devices try a new version before all others may."""

@@ -1,5 +1,0 @@
-"""Runs the program `flockmq` as `python -m flockmq.cli`."""
-
-from flockmq.cli.start import main
-
-main()
