@@ -1,4 +1,4 @@
-"""`Device`: one member of the fleet, as `flockmq run` starts it or a Python program embeds it.
+"""A device: one member of the fleet, as `flockmq run` starts it or a Python program embeds it.
 
 A device consists of three things, which share one event loop:
 
@@ -24,11 +24,11 @@ import asyncio
 import time
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.limits import AGENT_TIMEOUT_S, OBSTACLE_TTL_S
-from flockmq_agent.core.config.device_config import Config, load, require_features
+from flockmq_agent.core.config.device_config import Config, load
 from flockmq_agent.core.optional_names.fleet_models import HasFleetModels
 from flockmq_agent.core.optional_names.learning import NO_LEARNING
 from flockmq_agent.core.parts.context import PartContext
@@ -41,7 +41,7 @@ from flockmq_agent.fleet.network.ports import WithoutAmqttPart, name_key, with_f
 from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.operations.part import OperationsPart
 from flockmq_agent.operations.tables import SharedTables
-from flockmq_agent.part_table import add_parts, has_inference
+from flockmq_agent.part_table import OWN_PARTS, PartSpec, add_parts, has_inference
 from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.world.kinds.obstacles import report_payload
 from flockmq_agent.world.kinds.registry import message_for
@@ -56,7 +56,7 @@ from flockmq_broker.api.runtime import Startable, get_logger, timeout_ms, warn_n
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from numpy.typing import ArrayLike
 
@@ -77,20 +77,10 @@ logger = get_logger(__name__)
 Closable = TypeVar("Closable", bound="MessageStreams | LinkWatch | WorldChanges")
 
 
-class Device(Startable):
-    """A device of the fleet, as run by `flockmq run`.
+class BaseDevice(Startable):
+    """A device without the optional features. `flockmq.Device` adds their parts, and describes the arguments."""
 
-    Use it as `async with`, or call `start` and `stop`.
-
-    Args:
-        config: The path of a device.toml, the same tables as a dictionary, or the result of `load_config`.
-        observer: Receives the device's events, for fault injection and measurements.
-        sensor: A sensor provided by this program, in addition to the sensors that `config` lists.
-
-    Raises:
-        AgentError: The configured sensor, features or models cannot be used.
-        FlockmqError: The state folder, the device's identity, its users file or a hub's key cannot be used.
-    """
+    _part_table: ClassVar[Sequence[PartSpec]] = OWN_PARTS
 
     def __init__(
         self,
@@ -99,9 +89,7 @@ class Device(Startable):
         *,
         sensor: Sensor | None = None,
     ) -> None:
-        if isinstance(config, Config):
-            require_features(config)
-        else:
+        if not isinstance(config, Config):
             config = load(config)
         config, self._port_problem = with_free_ports(config)
         self._config = config
@@ -145,7 +133,7 @@ class Device(Startable):
             parts.add("amqtt", self._amqtt)
         elif self._port_problem is not None:
             parts.add("amqtt", WithoutAmqttPart(self._port_problem))
-        add_parts(self._context)
+        add_parts(self._context, self._part_table)
         self._connect_node()
 
     def _connect_node(self) -> None:

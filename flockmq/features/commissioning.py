@@ -11,7 +11,6 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from flockmq.features.part_table import load_hook
 from flockmq_agent.contract.errors import SettingError
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING
@@ -58,5 +57,7 @@ def _merged(name: str, values: dict[str, Any], current: object) -> str:
     if name == ZONES_SETTING:
         overridden_zones(FloorConfig(extent_m=math.inf), merged)
     else:
-        load_hook("check camera setting", f"the setting {name}")(merged)
+        from flockmq.features.cameras.setting import check_setting  # noqa: PLC0415 - it loads the code for cameras
+
+        check_setting(merged)
     return json.dumps(merged or None)

@@ -33,7 +33,7 @@ _BOOTED_NS: Final = 1_000 * 10**9
 """The monotonic clock at the start. It is not 0, which code may use to mean "never"."""
 _WALL_NS: Final = 1_800_000_000 * 10**9
 """The wall clock at the start, in January 2027: the same in each run."""
-_OWN_PACKAGES: Final = ("flockmq_agent.", "flockmq_broker.")
+_OWN_PACKAGES: Final = ("flockmq.features.", "flockmq_agent.", "flockmq_broker.")
 
 
 class _Selector(selectors.DefaultSelector):
@@ -112,7 +112,7 @@ def _is_own_job(job: Callable[..., object]) -> bool:
         is_to_thread = isinstance(getattr(job.func, "__self__", None), Context)
         job = job.args[0] if is_to_thread else job.func
     module = getattr(job, "__module__", None) or ""
-    return module.startswith(_OWN_PACKAGES) and not module.startswith("flockmq.cli")
+    return module.startswith(_OWN_PACKAGES)
 
 
 def _run_job(done: asyncio.Future[T], job: Callable[..., T], arguments: tuple[Any, ...]) -> None:

@@ -28,6 +28,7 @@ PART_NAMES: Final = {
     "commands",
     "release",
     "floor",
+    "tracker",
     "interest",
     "sensors",
 }

@@ -36,7 +36,7 @@ from flockmq.cli.program import program
 from flockmq.features.history.database import HistoryFile
 from flockmq.features.rules.state_file import RuleStateFile
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.core.optional_names.default_application import current_name
+from flockmq_agent.core.optional_names.factory_names import current_name
 from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.models.packages.package import read_package

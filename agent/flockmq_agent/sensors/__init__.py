@@ -1,1 +1,1 @@
-"""Runs sensors, tracks their objects on the floor, and publishes their observations. The MQTT sensor is built in."""
+"""Runs sensors and publishes their observations, and keeps the device's pose on the floor."""

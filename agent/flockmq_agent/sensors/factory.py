@@ -4,19 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.features.part_table import require_feature
 from flockmq_agent.contract.errors import AgentError, ConfigError
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.factories import call_factory
 from flockmq_agent.core.config.own_sensors import frozen_ms_for, sensors_of_robot
 from flockmq_agent.core.config.short_forms import is_camera
-from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.interfaces.sensor import KnowsName, Sensor
 from flockmq_agent.sensors.capabilities import KnowsFrame
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.tables.sensors import SensorConfig
 
@@ -54,7 +50,6 @@ def make_sensors(config: Config, sensor: Sensor | None) -> dict[str, Sensor]:
                 "both sensor= and an unnamed [sensor] are given; name the [sensor], or remove one"
             )
         sensors[""] = sensor
-    check_pictures(sensors)
     return sensors
 
 
@@ -63,9 +58,3 @@ def _options_of(entry: SensorConfig, config: Config) -> dict[str, Any]:
     if is_camera(entry) and (sensors := sensors_of_robot(config)):
         return {"frozen_ms": frozen_ms_for(sensors, entry.name or UNNAMED)} | entry.options
     return entry.options
-
-
-def check_pictures(sensors: Mapping[str, object]) -> None:
-    """Raise a `ConfigError` if a sensor offers pictures that this installation cannot serve."""
-    if images_of(sensors):
-        require_feature("cameras", "a sensor with images")

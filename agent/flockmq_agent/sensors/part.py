@@ -2,7 +2,7 @@
 
 Each sensor has its own task and its own set of obstacles. A sensor reports all obstacles that it sees, so with a common
 set one camera would remove the obstacles of another. A sensor that fails is restarted (`runner.py`) without
-disturbing the others. A program that publishes scans (`floor/scans.py`) becomes a sensor with its first scan.
+disturbing the others. A program that publishes scans becomes a sensor with its first scan.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -25,7 +25,6 @@ from flockmq_agent.contract.limits import (
 from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
 from flockmq_agent.contract.payloads.alert import Alert
 from flockmq_agent.contract.text.names import UNNAMED
-from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.commissioning import camera_setting
 from flockmq_agent.core.interfaces.sensor import WORKING_STATES
 from flockmq_agent.core.optional_names.fleet_models import HasFleetModels
@@ -58,18 +57,18 @@ from flockmq_agent.sensors.expected_readings import RegularReadings
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX
 from flockmq_agent.sensors.program_readings import ProgramReadings
 from flockmq_agent.sensors.publisher import PublishingSensor
+from flockmq_agent.sensors.tracker_interface import TracksObjects
 from flockmq_broker.api.node import ReadingsLog
 from flockmq_broker.api.topics import SCAN_TOPIC, contract, observer_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
-    from flockmq.features.floor_tracker.scans import ScanSensor
-    from flockmq.features.floor_tracker.unplaced_cameras import UnplacedCameras
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.interfaces.sensor import Sensor
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.sensors.tracker_interface import ReceivesScans
     from flockmq_broker.api.topics import Delivered
 
 SILENCE_CHECK_S: Final = 5.0
@@ -127,7 +126,7 @@ class SensorsPart(Part, ReadsClientTopics):
             ReadingsLog(context.node, context.calls, keep_s)
         self._is_started = False
         self._install_cameras()
-        self._unplaced = self._watch_unplaced_cameras()
+        self._unplaced_problems = self._watch_unplaced_cameras()
         if (shared := context.parts.find(HasFleetModels)) is not None:
             for sensor in context.sensors.values():
                 if isinstance(sensor, AsksOthers):
@@ -161,8 +160,7 @@ class SensorsPart(Part, ReadsClientTopics):
                 yield from sensor.find_problems()
         for publisher in self._sensors.values():
             yield from publisher.problems()
-        if self._unplaced is not None:
-            yield from self._unplaced.problems()
+        yield from self._unplaced_problems()
         why, times = self._refused_scan
         if times:
             why, _, do = why.rpartition("; ")
@@ -198,14 +196,12 @@ class SensorsPart(Part, ReadsClientTopics):
             self._parts.emit(SightEvent())
             self._parts.emit(ResourcesChangedEvent())
 
-    def _watch_unplaced_cameras(self) -> UnplacedCameras | None:
+    def _watch_unplaced_cameras(self) -> Callable[[], Iterable[ProblemFinding]]:
         sensors = self._context.sensors.items()
         cameras = {name: sensor for name, sensor in sensors if isinstance(sensor, MayBeUnplaced)}
         if not (cameras and self._context.config.model):
-            return None
-        from flockmq.features.floor_tracker.unplaced_cameras import UnplacedCameras  # noqa: PLC0415 - it loads the model's inputs
-
-        return UnplacedCameras(cameras, self._context.config)
+            return lambda: ()
+        return self._parts.require(TracksObjects).watch_unplaced(cameras)
 
     def _publishing(self, name: str, sensor: Sensor) -> PublishingSensor:
         others = partial(self._in_sight_of_others, name)
@@ -230,7 +226,7 @@ class SensorsPart(Part, ReadsClientTopics):
             if name not in self._sensors:
                 self._add_scan_sensor(name, is_expected=False)
             self._note_scan_topic(name, message.topic)
-            sensor = cast("ScanSensor", self._sensors[name].sensor)
+            sensor = cast("ReceivesScans", self._sensors[name].sensor)
             sensor.put(message.payload, waited_ms(self._context.node, message))
             return
         self._refused_scan = why, self._refused_scan[1] + 1
@@ -245,9 +241,7 @@ class SensorsPart(Part, ReadsClientTopics):
             self._mixed_scans = why, self._mixed_scans[1] + 1
 
     def _add_scan_sensor(self, name: str, *, is_expected: bool) -> None:
-        from flockmq.features.floor_tracker.scans import ScanSensor  # noqa: PLC0415 - few devices get scans
-
-        sensor = ScanSensor(self._context.config.floor or FloorConfig(), is_expected=is_expected)
+        sensor = self._parts.require(TracksObjects).scan_sensor(is_expected=is_expected)
         self._sensors[name] = self._publishing(name, sensor)
         self._sensors[name].runner.source = f"{SCAN_TOPIC}{name}"
         sensor.reject = self._sensors[name].runner.reject

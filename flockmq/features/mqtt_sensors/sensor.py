@@ -31,7 +31,6 @@ from flockmq.features.mqtt_sensors.payloads import (
     parsed,
     values_in,
 )
-from flockmq.features.part_table import load_hook
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.limits import REASON_CHARACTERS_MAX
 from flockmq_agent.contract.text.names import ID_CHARACTERS_MAX, as_id
@@ -114,8 +113,9 @@ def make(device: str, options: Mapping[str, Any]) -> Sensor:
     """
     del device
     if "scan" in options or "pose" in options:
-        mapping: Sensor = load_hook("scan or pose in [sensor]")(options)
-        return mapping
+        from flockmq.features.mqtt_sensors.mappings.sensor import PositionSensor  # noqa: PLC0415 - few sensors need jq
+
+        return PositionSensor(options)
     chosen = read_options(options, Options, "docs/reference/keys.md")
     for number, mapped in enumerate(chosen.readings, 1):
         problem = _problem(mapped)

@@ -1,4 +1,4 @@
-"""The released keys, defaults and names of optional features that the essential code must know even without them.
+"""The released keys, defaults and names of optional features that the device itself must know.
 
 Their payloads are in `contract/payloads/`, since every device validates them.
 """

@@ -1,6 +1,6 @@
 """`Part`, the interface of a device's features.
 
-A part is a class in a file of its own, with a row in `part_table.py` or `optional_table.py`. Its constructor receives
+A part is a class in a file of its own, with a row in the `part_table.py` of its package. Its constructor receives
 the device's `PartContext` (`context.py`), and it overrides the methods that it needs. All methods are called on the
 device's event loop. Parts send each other the events of `events.py`. `supervisor.py` describes what happens if a part
 fails.

@@ -168,7 +168,9 @@ class PartSupervisor:
     def require(self, kind: Callable[..., PartT]) -> PartT:
         """Like `find`, for a part that the device must have."""
         part = self.find(kind)
-        assert part is not None, f"there is no {kind.__name__}; check order and conditions in PARTS"
+        assert part is not None, (
+            f"there is no {kind.__name__}; check order and conditions in its table"
+        )
         return part
 
     async def start(self) -> None:

@@ -8,12 +8,13 @@ import shutil
 from pathlib import Path
 from typing import Final
 
+import flockmq_agent
 from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of
 from flockmq.cli.apps.demo.fleet.operated_fleet import OperatedFleet
 from flockmq.cli.apps.demo.ports import PORT, TLS_PORT_OFFSET, amqtt_port
 from flockmq.cli.apps.hall.layout import DEVICES, ROBOTS, SITE
 
-FILES: Final = Path(__file__).parents[3] / "apps/hall/devices"
+FILES: Final = Path(flockmq_agent.__file__).parent / "apps/hall/devices"
 MODEL: Final = "speed"
 
 

@@ -6,7 +6,6 @@ from typing import Annotated
 import typer
 
 from flockmq.cli.arguments import first_port_option, number_option
-from flockmq.features.part_table import load_hook
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -83,9 +82,11 @@ def demo(
     if name is not DemoName.CITY and (stages or speed is not None):
         raise typer.BadParameter("--speed and --stages apply only to `flockmq demo city`")
     if name is DemoName.HALL:
-        run_hall, options = load_hook("flockmq demo hall"), load_hook("hall demo options")
+        from flockmq.cli.apps.hall.command import HallOptions
+        from flockmq.cli.apps.hall.command import demo as run_hall
+
         seed = 1 if seed is None else seed
-        raise typer.Exit(run_hall(options(headless, seconds, json, calm, seed, port)))
+        raise typer.Exit(run_hall(HallOptions(headless, seconds, json, calm, seed, port)))
     if seed is not None:
         raise typer.BadParameter("--seed applies only to `flockmq demo hall`")
     if name is DemoName.SWARM:
@@ -93,7 +94,8 @@ def demo(
         from flockmq.cli.apps.swarm.command import demo as run_swarm
 
         raise typer.Exit(run_swarm(SwarmOptions(headless, seconds, json, calm, port)))
-    run_city = load_hook("flockmq demo city")
+    from flockmq.cli.apps.city.command import demo as run_city
+
     raise typer.Exit(
         run_city(
             headless=headless,

@@ -19,7 +19,6 @@ from flockmq.cli.commands.status.report import fetch_report
 from flockmq.cli.connection.connect import Target
 from flockmq.cli.output.problem_text import headline
 from flockmq.cli.output.text import printable
-from flockmq.features.part_table import load_hooks
 from flockmq_agent.contract.errors import AgentError, ConfigError, NoDevice
 from flockmq_agent.contract.payloads.problem import FAILING
 from flockmq_agent.core.config.addresses import is_loopback, parse_address
@@ -34,7 +33,6 @@ from flockmq_agent.engine.runtimes.edgetpu import LIBRARY_REMEDY
 from flockmq_agent.fleet.network.ports import is_taken, with_free_ports
 from flockmq_agent.models.packages.package_folder import PackageFolder
 from flockmq_agent.models.publishing.operator_identity import OperatorIdentity
-from flockmq_agent.sensors.factory import check_pictures
 from flockmq_broker.api.errors import (
     FlockmqError,
     IdentityUnusable,
@@ -118,8 +116,9 @@ def check_device_toml(path: Path, *, with_running_problems: bool = True) -> Iter
             yield Finding("missing", f"features: {error}")
         yield from check_stored_model(config, model)
         yield check_models(model.directory)
-    for check in load_hooks("doctor checks"):
-        yield from check(config)
+    from flockmq.cli.commands.doctor.safety_settings import check_safety_settings  # noqa: PLC0415 - it loads the robot's commands
+
+    yield from check_safety_settings(config)
     yield from _check_neighbourhood(config)
     yield from check_state_folder(Path(config.state))
     for rule in config.rule:
@@ -279,7 +278,6 @@ def _check_factory(
     try:
         instead = INSTEAD if kind is Features else {}
         instance = call_factory(factory, device, options, kind, instead)
-        check_pictures({what: instance})
         if isinstance(instance, ChecksModel):
             asyncio.run(instance.check_model())
     except FactoryFailed:

@@ -21,7 +21,6 @@ from flockmq.cli.connection.options import (
     run_async,
 )
 from flockmq.cli.output.text import print_line
-from flockmq.features.part_table import load_hook
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.core.config.addresses import AddressError, parse_address
@@ -109,7 +108,11 @@ CA = Path("ca")
 
 def _publisher(*, backbone: bool) -> Callable[[Path, str], str] | None:
     """Return the function that publishes to the backbone, or None to publish through a device."""
-    return load_hook("--backbone") if backbone else None
+    if not backbone:
+        return None
+    from flockmq.cli.commands.fleet.backbone.backbone import publish_to_backbone
+
+    return publish_to_backbone
 
 
 MemberRole = Annotated[
@@ -331,7 +334,9 @@ def keep(via: RequiredVia, backbone: ToBackbone = False, directory: Directory = 
     from flockmq.cli.commands.fleet import authority as ca
 
     if backbone:
-        load_hook("flockmq fleet keep --backbone")(directory, via)
+        from flockmq.cli.commands.fleet.backbone.backbone import keep as keep_at_backbone
+
+        keep_at_backbone(directory, via)
     else:
         ca.keep(lambda: ca.renew(directory, (), None, via))
 

@@ -12,7 +12,6 @@ from flockmq.cli.connection.options import (
     connects_to_device,
     run_async,
 )
-from flockmq.features.part_table import load_hook
 from flockmq_agent.contract.text.typed_values import expanded
 
 app = typer.Typer(
@@ -130,5 +129,7 @@ def map_messages(
 
     Nothing is published. The exit status is 1 if anything was refused.
     """
-    if not load_hook("flockmq messages map")(config, messages or []):
+    from flockmq.cli.commands.messages.mappings import try_mappings
+
+    if not try_mappings(config, messages or []):
         raise typer.Exit(1)

@@ -15,8 +15,8 @@ from flockmq.features.mqtt_sensors.mappings.sensor import PositionSensor
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.core.config.short_forms import MQTT_FACTORY
 from flockmq_agent.core.config.tables.floor import FloorConfig, ObserverConfig
+from flockmq_agent.core.optional_names.factory_names import MQTT_FACTORY
 from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_broker.api.topics import topic_matcher

@@ -51,7 +51,6 @@ from flockmq.cli.connection.options import (
     connects_to_device,
     run_async,
 )
-from flockmq.features.part_table import load_hook
 from flockmq_agent.contract.text.typed_values import expanded
 
 app = typer.Typer(
@@ -539,7 +538,9 @@ def cuts(
     json: Json = False,
 ) -> None:
     """List where a model can be cut into stages for several devices."""
-    load_hook("flockmq model cuts")(file, as_json=json)
+    from flockmq.cli.commands.model.cuts import print_cuts
+
+    print_cuts(file, as_json=json)
 
 
 @app.command()

@@ -24,7 +24,6 @@ from flockmq.cli.commands.model.packing_options import DetectorOptions, ExampleO
 from flockmq.cli.output.progress import waiting
 from flockmq.cli.output.runtime_output import without_info_lines
 from flockmq.cli.output.text import print_line
-from flockmq.features.part_table import load_hook
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.selection import signature_text
@@ -84,22 +83,27 @@ def pack(
             f"--name {described.name} is not a valid id; use 1 to 32 characters of a-z, 0-9 and -"
         )
     earlier = [find_package(base) for base in bases]
-    plans = [load_hook("--stage")(stage) for stage in stages]
-    if plans and not cuts:
+    if stages and not cuts:
         raise ModelUnusable("--stage needs --cut; `flockmq model cuts FILE` lists where to cut")
+    if cuts:
+        from flockmq.cli.commands.model.cuts import parse_stage, print_stages  # noqa: PLC0415 - few versions are cut
+        from flockmq.features.offloading.cutting.stages import cut, split_compiled  # noqa: PLC0415 - few versions are cut
+
+    plans = [parse_stage(stage) for stage in stages]
     detector = detector or DetectorOptions()
     if softmax and detector.format:
         raise ModelUnusable("--softmax is for classifiers, and --format for detectors; remove one")
     models, parts, labels = read_models(files), None, None
     if detector.format or detector.size is not None:
-        prepare = load_hook("prepare detector", "--format" if detector.format else "--size")
-        models = prepare(models, detector)
+        from flockmq.cli.commands.model.detectors import describe_detector, prepare_detector  # noqa: PLC0415 - it loads the code for cameras
+
+        models = prepare_detector(models, detector)
     if length is not None:
         for at, (name, data) in enumerate(models):
             fixed, model_options = with_length(name, data, kind_of(data), length, described.options)
             models[at], described = (name, fixed), described._replace(options=model_options)
     with without_info_lines() as errors, waiting("testing the model", errors):
-        models, compiled = load_hook("split compiled", "--cut")(models) if cuts else (models, [])
+        models, compiled = split_compiled(models) if cuts else (models, [])
         if softmax:  # the sample and the cases must see the probabilities
             logits, contents = pack_files(described._replace(cases=()), models)
             logits, backend = _with_classes(logits, contents, detector)
@@ -107,7 +111,7 @@ def pack(
             described = described._replace(options=replace(described.options, softmax=position))
         draft, contents = pack_files(described, models)
         if detector.format:
-            draft = load_hook("describe detector")(draft, detector, models)
+            draft = describe_detector(draft, detector, models)
         elif draft.options.channels == "rgb":
             draft = draft.with_options(channels=None)  # the default, which every release can run
         draft, backend = _with_classes(draft, contents, detector)
@@ -119,10 +123,11 @@ def pack(
         }
         if cuts:
             named = {kind_of(data): (name, data) for name, data in models}
-            parts = load_hook("--cut")(draft, described, named, cuts, plans, compiled)
+            parts = cut(draft, described, named, cuts, plans, compiled)
             draft = parts.draft
         if examples is not None and any(examples):
-            add_labels = load_hook("--examples")
+            from flockmq.cli.commands.model.learning.labels import add_labels  # noqa: PLC0415 - few versions have labels
+
             draft, labels = add_labels(draft, contents, examples, described.low, described.high)
     with waiting("comparing it with earlier versions"):
         tried = make_deltas(draft, contents, earlier)
@@ -138,7 +143,7 @@ def pack(
     for trial in tried:
         print_line(str(trial))
     if parts is not None:
-        load_hook("print stages")(parts)
+        print_stages(parts)
     if labels is not None:
         labels.print_results()
     notes = [
@@ -299,7 +304,8 @@ def verify(package: str, target: Target | None) -> dict[str, Any]:
                 )
             print_line(f"stage {stage.name}, {variant.kind}: digest correct, {trial}")
     if loaded.draft.labels is not None:
-        check_labels = load_hook("check labels", "a package that was packed with --examples")
+        from flockmq.cli.commands.model.learning.labels import check_labels  # noqa: PLC0415 - few versions have labels
+
         check_labels(loaded.draft, loaded.read_content(loaded.draft.labels.sha256))
     published = None if target is None else _verify_published(loaded.draft, target)
     return {"name": loaded.draft.name, "version": loaded.draft.version, "published": published}

@@ -6,7 +6,6 @@ import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from flockmq.features.part_table import load_hook
 from flockmq_agent.contract.errors import RecordingError
 from flockmq_agent.core.config.tables.inputs import PicturesInput
 from flockmq_agent.core.interfaces.backend import TensorInfo
@@ -61,7 +60,9 @@ class RecordedPicture:
     def __init__(
         self, source: PictureSource, layout: PictureLayout | None, form: PictureForm
     ) -> None:
-        self._pictures = load_hook("recorded pictures", source.setting)(source)
+        from flockmq.features.cameras.model_pictures.replay import RecordedPictures  # noqa: PLC0415 - it loads the code for cameras
+
+        self._pictures = RecordedPictures(source)
         self.is_picture, self.has_ceased = self._pictures.is_picture, self._pictures.has_ceased
         self._source, self._layout, self._form = source, layout, form
         self._has_pictures = False

@@ -1,0 +1,1 @@
+"""`flockmq release`: lets a blocked robot resume."""

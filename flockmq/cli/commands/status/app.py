@@ -12,7 +12,6 @@ from flockmq.cli.connection.options import (
     connects_to_device,
     run_async,
 )
-from flockmq.features.part_table import load_hook
 
 app = typer.Typer(rich_markup_mode=None)
 
@@ -51,7 +50,8 @@ def status(
         run_async(do_world(target, as_json=json))
         return
     if sites:
-        do_sites = load_hook("flockmq status --sites")
+        from flockmq.cli.commands.status.sites import sites as do_sites
+
         run_async(do_sites(target, as_json=json))
         return
     from flockmq.cli.commands.status.report import status as do_status

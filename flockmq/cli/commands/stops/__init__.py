@@ -1,1 +1,1 @@
-"""`flockmq stops`, `release` and `hall`, and the checks that `flockmq doctor` makes of a robot."""
+"""`flockmq stops`: shows why a robot has stopped."""

@@ -1,4 +1,4 @@
-"""The options of `flockmq stops` and `flockmq release`."""
+"""The options of `flockmq stops`."""
 
 from typing import Annotated
 

@@ -11,7 +11,6 @@ from flockmq.cli.apps.swarm.models import numbers_in
 from flockmq.cli.commands.model.packing_options import DetectorOptions
 from flockmq.cli.commands.model.publish import fetch_lineage
 from flockmq.cli.output.progress import waiting
-from flockmq.features.part_table import load_hook
 from flockmq_agent.contract.errors import AgentError, ModelMissing
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.engine.model_kinds import SOURCE_KINDS
@@ -106,7 +105,9 @@ class FleetVersions:
             files = read_models(version.files)
             if format_ := published.detection.format:
                 options = DetectorOptions(format_, size=self._models.pack_options(version).size)
-                files = load_hook("prepare detector")(files, options)
+                from flockmq.cli.commands.model.detectors import prepare_detector  # noqa: PLC0415 - it loads the code for cameras
+
+                files = prepare_detector(files, options)
             for _, data in files:
                 if sha256_of(data) == content.sha256:
                     return Runnable(published, data)

@@ -22,7 +22,6 @@ from flockmq.cli.commands.swarm.film_counts import (
 from flockmq.cli.output.progress import waiting
 from flockmq.cli.output.runtime_output import without_info_lines
 from flockmq.cli.output.text import count_of, print_line
-from flockmq.features.part_table import load_hook
 from flockmq_agent.contract.errors import AgentError, ModelUnusable, NoDevice
 
 if TYPE_CHECKING:
@@ -30,7 +29,8 @@ if TYPE_CHECKING:
 
     from flockmq.cli.apps.swarm.models import FolderModels, Version
     from flockmq.cli.commands.swarm.compared_versions import FleetVersions, Runnable
-    from flockmq.cli.commands.swarm.film_counts import FilmCounter, FilmCounts
+    from flockmq.cli.commands.swarm.film_counts import FilmCounts
+    from flockmq.cli.commands.swarm.films import Films
 
 _FORMAT_ADVICE: Final = re.compile(r'format = "[\w-]+"( or "[\w-]+")*( if it is one)?')
 """How `flockmq model pack` names the formats that fit a file's shapes."""
@@ -118,11 +118,12 @@ class FilmCheck:
         advised, replaced = _FORMAT_ADVICE.subn(f"{working}, which works on the videos", problem)
         return advised if replaced else f"{problem}; {working} works on the videos"
 
-    def _films(self) -> FilmCounter:
+    def _films(self) -> Films:
+        from flockmq.cli.commands.swarm.films import Films  # noqa: PLC0415 - it loads the code for cameras
+
         cameras = self._models.cameras[self._version.model]
         rovers = SwarmFolder(self._version.options_file.parent).rovers(ROVERS_MAX)
-        films: FilmCounter = load_hook("films of cameras", "a camera")(cameras, rovers)
-        return films
+        return Films(cameras, rovers)
 
     def _current(self) -> list[Runnable]:
         """Return the current version, if there is one and its file can be had."""
@@ -135,7 +136,7 @@ class FilmCheck:
             )
             return []
 
-    def _working_formats(self, films: FilmCounter, current: list[Runnable], tried: str = "") -> str:
+    def _working_formats(self, films: Films, current: list[Runnable], tried: str = "") -> str:
         """Return `format = "..."` with the formats in which the new file does best; empty if none beats `tried`."""
         try:
             options = self._models.pack_options(self._version)
@@ -152,6 +153,6 @@ class FilmCheck:
         return f"format = {' or '.join(best)}" if best and f'"{tried}"' not in best else ""
 
 
-def _count(films: FilmCounter, versions: Sequence[Runnable]) -> list[FilmCounts]:
+def _count(films: Films, versions: Sequence[Runnable]) -> list[FilmCounts]:
     with without_info_lines() as errors, waiting("testing it on the videos", errors):
         return films.count(versions)

@@ -1,17 +1,14 @@
-"""Judges what versions of a detector find in films. `cli/commands/swarm/films.py` does the counting."""
+"""Judges what versions of a detector find in films. `films.py` does the counting."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq.cli.output.text import count_of
 
 if TYPE_CHECKING:
     from collections import Counter
     from collections.abc import Iterator, Sequence
-    from pathlib import Path
-
-    from flockmq.cli.commands.swarm.compared_versions import Runnable
 
 
 class FilmCounts(NamedTuple):
@@ -26,21 +23,6 @@ class FilmCounts(NamedTuple):
     """For each version: by kind, the number of frames in which it finds that kind."""
     may_be_renamed: bool = False
     """Whether the camera has no `kinds`, and the first version finds a name that the last one does not know."""
-
-
-class FilmCounter(Protocol):
-    """The films of the cameras that use one detector."""
-
-    unreadable: dict[str, str]
-    """Why each film that `count` has left out cannot be read."""
-
-    def count(self, versions: Sequence[Runnable]) -> list[FilmCounts]:
-        """Run versions on the same frames of each film. Raises AgentError if one does not run."""
-
-    def in_each_format(
-        self, files: Sequence[Path], labels: Path | None, size: tuple[int, int] | None
-    ) -> list[Runnable]:
-        """Return a detector in each format that fits its files and labels. Raises AgentError."""
 
 
 def describe_counts(counts: Sequence[FilmCounts], titles: Sequence[str]) -> Iterator[str]:

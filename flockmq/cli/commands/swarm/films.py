@@ -41,7 +41,7 @@ _TRIAL: Final = VersionDescription("detector", "0", "detection", RolloutPolicy()
 
 
 class Films:
-    """The films of the cameras that use one detector; see `FilmCounter`.
+    """The films of the cameras that use one detector.
 
     Args:
         cameras: The table of each camera.
@@ -58,6 +58,7 @@ class Films:
             for film in _films_of(options, devices)
         ]
         self.unreadable: dict[str, str] = {}
+        """Why each film that `count` has left out cannot be read."""
         if not self._films:
             raise SensorError("the folder has no videos for its cameras")
         try:

@@ -16,12 +16,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from aiohttp import hdrs, web
 
-from flockmq.features.part_table import FEATURES
-
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
 
 FILES: Final = Path(__file__).parent / "browser"
+_FEATURES: Final = Path(__file__).parents[2]
 _INDEX: Final = "index.html"
 _MAIN_SCRIPT: Final = b'<script type="module" src="page/main.js"></script>'
 _TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
@@ -51,10 +50,8 @@ class PageFiles:
         modules = sorted(name for name in contents if name.endswith(".js"))
         links = "".join(f'<link rel="modulepreload" href="page/{name}">' for name in modules)
         contents[_INDEX] = contents[_INDEX].replace(_MAIN_SCRIPT, _MAIN_SCRIPT + links.encode())
-        for path in sorted(
-            path for feature in FEATURES for path in feature.path.glob("browser/*.js")
-        ):
-            contents[path.name] = path.read_bytes().replace(b'"../../../http/page/browser/', b'"./')
+        for path in sorted(_FEATURES.glob("*/browser/*.js")):
+            contents[path.name] = path.read_bytes().replace(b'"../../http/page/browser/', b'"./')
             tag = _MAIN_SCRIPT.replace(b"main.js", path.name.encode())
             contents[_INDEX] = contents[_INDEX].replace(_MAIN_SCRIPT, tag + _MAIN_SCRIPT)
         version = blake2b(repr(sorted(contents.items())).encode(), digest_size=8).hexdigest()

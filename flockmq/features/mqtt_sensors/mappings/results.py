@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq.features.floor_tracker.scan_placer import EXTENT_M_MAX
 from flockmq.features.floor_tracker.scans import scan_of
 from flockmq.features.mqtt_sensors.mappings.options import ScanOptions
-from flockmq.features.part_table import load_hook
 from flockmq_agent.contract.position_keys import PlacementError, read_frame
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.sensor import FloorScan
@@ -24,6 +23,7 @@ from flockmq_agent.sensors.floor.sightings import kind_of
 from flockmq_agent.world.floor.geometry import from_pose
 
 if TYPE_CHECKING:
+    from flockmq.features.mqtt_sensors.mappings.foreign_boxes import BoxPlacer
     from flockmq.features.mqtt_sensors.mappings.options import PositionOptions
     from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.core.interfaces.sensor import Observation, Sighting
@@ -48,9 +48,11 @@ class ResultReader:
         self.boxes_beyond = 0
         self._frames = options.frames
         self._poses = PoseReader(EXTENT_M_MAX)
-        self._boxes: Any = None
+        self._boxes: BoxPlacer | None = None
         if isinstance(options, ScanOptions) and options.camera is not None:
-            self._boxes = load_hook("camera in [sensor.scan]")(options.camera)
+            from flockmq.features.mqtt_sensors.mappings.foreign_boxes import BoxPlacer  # noqa: PLC0415 - it loads numpy
+
+            self._boxes = BoxPlacer(options.camera)
             self.view = self._boxes.view._replace(detections=None)
 
     def pose(self, result: object, at_ns: int) -> dict[str, Any]:

@@ -17,7 +17,6 @@ import numpy as np
 from flockmq.cli.commands.model.learning.number_table import read_number_table
 from flockmq.features.learning.label_names import label_key, name_problem, normalise_label
 from flockmq.features.learning.label_space import MAKER_LABELS_MAX
-from flockmq.features.part_table import load_hook
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.engine.tensors.image_input import picture_layout
@@ -192,7 +191,8 @@ def _read_image(path: Path, tensor: TensorInfo, levels: Levels | None) -> Array:
         raise ModelUnusable(
             "the package does not say how to scale an image; pack it with --mean and --deviation"
         )
-    read_stretched = load_hook("read picture", "an example that is an image")
+    from flockmq.cli.commands.model.detectors import read_stretched  # noqa: PLC0415 - it loads the code for cameras
+
     image = read_stretched(path, (layout.height, layout.width))
     if levels is None:
         return picture_as_input(image, tensor)
