@@ -37,7 +37,12 @@ from mutmut.mutation.mutators import mutation_operators
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-TEST_FOLDERS: Final = {"flockmq_agent": "tests/agent", "flockmq_broker": "tests/broker"}
+TEST_FOLDERS: Final = {
+    "flockmq_agent": "tests/agent",
+    "flockmq_broker": "tests/broker",
+    "features": "tests/features",
+    "cli": "tests/cli",
+}
 LEFT_OUT: Final = ("string", "argument", "lambda")
 OPPOSITES: Final = {"min": "max", "max": "min", "any": "all", "all": "any"}
 SLOWDOWN_MAX: Final = 3

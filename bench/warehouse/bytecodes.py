@@ -29,23 +29,30 @@ CAUSES: Final = {
     "mesh timers": ("broker/mesh/state_machine:Mesh.handle_timer",),
     "dispatch": ("broker/node/subscribers:", "agent/core/parts/supervisor:PartSupervisor.deliver"),
     "turns": ("broker/node/turn", "broker/node/triage:"),
-    "lost objects": (
-        "agent/world/floor/lost:",
-        "agent/world/decision/lost:",
-        "agent/actions/lost_objects/",
-        "agent/optional/hall/lost_objects/",
-    ),
+    "lost objects": ("agent/world/floor/lost:", "features/hall/lost_objects/"),
     "reducer": ("agent/world/reducer:World.apply", "agent/world/reducer:World._apply"),
-    "own scans": ("agent/sensors/",),
+    "own scans": (
+        "agent/sensors/",
+        "features/floor_tracker/",
+        "features/tracking/",
+        "features/mqtt_sensors/",
+    ),
     "decisions": (
         "agent/inference/",
-        "agent/actions/",
-        "agent/rules/",
-        "agent/optional/hall/commands/",
-        "agent/optional/hall/release/",
+        "agent/models/",
+        "agent/engine/",
+        "features/rules/",
+        "features/hall/commands/",
+        "features/hall/release/",
     ),
     "interest": ("agent/fleet/interest/",),
-    "status, telemetry": ("agent/fleet/", "agent/operations/", "agent/optional/hall/stops/"),
+    "status, telemetry": (
+        "agent/fleet/",
+        "agent/operations/",
+        "features/hall/stops/",
+        "features/history/",
+        "features/power/",
+    ),
 }
 """By cause: where it begins, as `package/module:function`."""
 OTHER: Final = "other"
@@ -110,6 +117,6 @@ class BytecodeCounter:
 @cache
 def _place(code: CodeType) -> tuple[str, str]:
     """Return a function's place and its own cause. Each is empty if it has none."""
-    found = re.fullmatch(r".*/flockmq_((?:agent|broker)/.*)\.py", code.co_filename)
+    found = re.fullmatch(r".*/flockmq[_/]((?:agent|broker|features)/.*)\.py", code.co_filename)
     place = f"{found[1]}:{code.co_qualname}" if found else ""
     return place, next((cause for cause, at in CAUSES.items() if place.startswith(at)), "")

@@ -73,6 +73,12 @@ class Release:
         """Return a module of `flockmq_agent`."""
         return import_module(f"{self._prefix}flockmq_agent.{module}")
 
+    def device_class(self) -> Any:
+        """Return the class `Device`."""
+        if self.name == PRESENT:
+            return import_module("flockmq.device").Device
+        return self.agent("device").Device  # Only for 0.15.0
+
 
 @cache
 def release(name: str) -> Release:

@@ -314,7 +314,7 @@ class Board:
 
     async def _start(self) -> None:
         self.turnstile = Turnstile(self.release)
-        self.device = self.release.agent("device").Device(self._config(), sensor=self.turnstile)
+        self.device = self.release.device_class()(self._config(), sensor=self.turnstile)
         store: Any = self.device.node._commits._store
         store.close = cache(store.close)  # a device that is killed does not close it
         self._fleet.cleanup.callback(store.close)

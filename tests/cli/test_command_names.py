@@ -13,7 +13,6 @@ from flockmq.cli.connection.connect import target_of
 from flockmq.cli.connection.defaults import use_defaults
 from flockmq.cli.program import program
 from flockmq.cli.start import main
-from flockmq.features.part_table import FEATURES
 from flockmq_agent.contract.errors import ConfigError
 from tests.support.paths import ROOT
 from tests.support.program import output_of
@@ -32,8 +31,7 @@ def whole():
 @pytest.mark.slow
 def test_folders_match_the_shown_commands(whole):
     folders = (ROOT / "flockmq/cli/commands").glob("*/__init__.py")
-    optional = {each.name for feature in FEATURES for each in feature.commands if not each.parent}
-    assert {each.parent.name for each in folders} | optional == set(shown(whole))
+    assert {each.parent.name for each in folders} == set(shown(whole))
 
 
 def test_groups_hide_no_command(whole):

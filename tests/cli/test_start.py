@@ -44,19 +44,19 @@ def test_unknown_command_is_compared_with_all(call):
             "amqtt numpy asyncio",
         ),  # so `--help` and completion are quick
         (
-            "flockmq.cli.start, flockmq.cli.commands.run.serve, agent.device",
+            "flockmq.cli.start, flockmq.cli.commands.run.serve, flockmq.device",
             "numpy typer difflib tempfile websockets flockmq_broker.optional.bridge",
         ),  # 12 MB, which devices without a model save, and time
         (
-            "flockmq_agent.device, flockmq_agent.fleet.network.part, flockmq_agent.fleet.telemetry.part",
+            "flockmq.device, flockmq_agent.fleet.network.part, flockmq_agent.fleet.telemetry.part",
             "flockmq_broker.security.trust flockmq_agent.sensors.runner flockmq.features.home_assistant.part",
         ),  # 0.7 MB, which devices without an identity and a sensor save
         (
-            "flockmq_agent.device, flockmq_agent.inference.part",
+            "flockmq.device, flockmq_agent.inference.part",
             "tempfile statistics importlib.resources flockmq_agent.engine.runtimes.tflite",
         ),  # 0.7 MB
         (
-            "flockmq_agent.device, flockmq_agent.fleet.telemetry.part, flockmq_agent.sensors.part",
+            "flockmq.device, flockmq_agent.fleet.telemetry.part, flockmq_agent.sensors.part",
             (
                 "flockmq_agent.core.program_api.streams flockmq_agent.core.config.error_messages "
                 "flockmq_agent.contract.text.written_values"

@@ -1,16 +1,13 @@
-"""An installation of flockmq from which the `optional/` of the agent and of the broker have been deleted."""
+"""An installation of flockmq from which the broker's `optional/` has been deleted."""
 
 import os
 import shutil
 
-from tests.support.paths import AGENT, BROKER, ROOT
+from tests.support.paths import BROKER
 
 
 def delete_optional_features(folder, monkeypatch):
-    """Let all processes that the test starts from now on import copies of both packages without `optional/`."""
-    clone = folder / "core-alone"
-    for package in AGENT, BROKER:
-        copy = clone / package.relative_to(ROOT)
-        shutil.copytree(package, copy, ignore=shutil.ignore_patterns("optional"))
-        monkeypatch.setenv("PYTHONPATH", str(copy.parent), prepend=os.pathsep)
-    (clone / "deploy").symlink_to(ROOT / "deploy")
+    """Let all processes that the test starts from now on import a copy of the broker without `optional/`."""
+    copy = folder / "core-alone" / BROKER.name
+    shutil.copytree(BROKER, copy, ignore=shutil.ignore_patterns("optional"))
+    monkeypatch.setenv("PYTHONPATH", str(copy.parent), prepend=os.pathsep)

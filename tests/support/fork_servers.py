@@ -169,7 +169,7 @@ def fork_program(clients, number, request, descriptors):
     """Fork a program for this client; return a socket for what the program requests itself."""
     module, argument, environment = request
     if module == ROLE:
-        import_module("flockmq_agent.device")  # what most of them need
+        import_module("flockmq.device")  # what most of them need
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     pid = os.fork()
     if pid == 0:

@@ -42,7 +42,7 @@ def _amount(name: str, value: float) -> str:
 
 def _row(what: str, constants: str, beyond: str) -> tuple[str, ...]:
     path, *names = constants.split()
-    owner = resolve_name(f"flockmq_{path}")
+    owner = resolve_name(f"flockmq.{path}" if path.startswith("features.") else f"flockmq_{path}")
     values = owner() if isinstance(owner, type) else owner
     amounts = " and ".join(_amount(name, getattr(values, name)) for name in names)
     declared = [declarations(owner)[name] for name in names]

@@ -35,7 +35,7 @@ TYPES: Final = {
 
 def _calls() -> Iterator[tuple[str, list[str]]]:
     """Yield the type of each metric, and the arguments before its values."""
-    for path in sorted((ROOT / "agent/flockmq_agent").rglob("*.py")):
+    for path in sorted((ROOT / "flockmq/features").rglob("*.py")):
         source = path.read_text(encoding="utf-8")
         if families.__name__ not in source:
             continue

@@ -223,7 +223,8 @@ def _entry(name: str, methods: tuple[str, ...]) -> list[str]:
     if fields:
         found += [*_docstring(member, omit="Args"), fields]
     elif inspect.isclass(member) and (
-        name in RETURNED or not {"__init__", "__new__"} & {*vars(member)}
+        name in RETURNED
+        or not ({"__init__", "__new__"} & {*vars(member)} or member is flockmq.Device)
     ):
         found += _docstring(member, omit="Args")  # programs do not create it
     else:

@@ -1,5 +1,5 @@
 """The parts that make a device a member of its fleet.
 
 They run its network, catch up with its neighbours, and publish its heartbeat, readings, merged values and status. They
-also keep its history, and apply the fleet's settings. What a user's agent writes is applied in `operations/`.
+also apply the fleet's settings. What a user's agent writes is applied in `operations/`.
 """

@@ -1,4 +1,4 @@
-"""Loggers of the packages `flockmq_agent` and `flockmq_broker`, placed below the logger `flockmq`."""
+"""Loggers of flockmq's three packages, all below the logger `flockmq`."""
 
 import logging
 

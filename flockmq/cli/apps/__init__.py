@@ -1,6 +1,6 @@
-"""The programs that run a whole fleet on one machine, and their files.
+"""The programs that run a whole fleet on one machine.
 
-swarm          a user's swarm folder: `flockmq swarm new` and `run`, its models, and `flockmq demo swarm`
-demo           the processes of devices, which `swarm run` and all demos use, and what else the demos share
-hall, traffic  the data files of the hall and the city, at their released paths
+swarm       a user's swarm folder: `flockmq swarm new` and `run`, its models, and `flockmq demo swarm`
+hall, city  the demos of the warehouse and of the road junctions
+demo        the processes of devices, which `swarm run` and all demos use, and what else the demos share
 """

@@ -1,1 +1,1 @@
-"""The command line on a board where `deploy/pi/install` has installed the service."""
+"""The programs that `deploy/pi/install` runs on a board: its steps, and the watchdog of a rover's agent."""

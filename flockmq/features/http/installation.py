@@ -8,7 +8,8 @@ from pathlib import Path
 import flockmq_agent
 import flockmq_broker
 
-_FOLDERS = (*flockmq_agent.__path__, *flockmq_broker.__path__)
+_FOLDERS = (str(Path(__file__).parents[2]), *flockmq_agent.__path__, *flockmq_broker.__path__)
+"""The three packages."""
 
 
 def _fingerprint() -> int:

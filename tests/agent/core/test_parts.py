@@ -108,10 +108,10 @@ from flockmq.device import Device
 
 device = Device({config!r})
 assert device._inference is None
-for name, path, is_needed, _ in PARTS:
-    package = path.split(":")[0].removesuffix(".part")
-    if not is_needed(device._context) and f"flockmq_agent.{{package}}.part" in sys.modules:
-        print(name)
+for part in PARTS:
+    package = part.import_path.split(":")[0].removesuffix(".part")
+    if not part.is_needed(device._context) and f"{{package}}.part" in sys.modules:
+        print(part.name)
 """
 
 

@@ -89,7 +89,7 @@ class OneDevice:
             calls=SimpleNamespace(serve=lambda _, serve: setattr(self, "on_call", serve)),
         )  # fmt: skip
         for spec in PARTS:
-            if spec.import_path.startswith("operations"):
+            if spec.import_path.startswith("flockmq_agent.operations"):
                 part = self.parts[spec.load()] = spec.load()(context)
                 by_type |= dict.fromkeys(type(part).__mro__, part)
         self.part = self.parts[OperationsPart]

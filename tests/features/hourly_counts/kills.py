@@ -25,7 +25,7 @@ from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_broker.base.files import state_file
 from tests.support.waiting import DEADLINE_S
 
-IMPORTED = ("flockmq_agent.device", "flockmq.cli.commands.run.serve", "uvloop", "sqlite3")
+IMPORTED = ("flockmq.device", "flockmq.cli.commands.run.serve", "uvloop", "sqlite3")
 """What a device imports when it starts."""
 HOUR_MS = 50
 DISK_S = 0.01

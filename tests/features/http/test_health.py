@@ -121,7 +121,7 @@ async def test_device_with_a_full_disk_is_unhealthy(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 def test_aiohttp_is_not_loaded_without_http():
-    program = "import sys, flockmq_agent.device; sys.exit('aiohttp' in sys.modules)"
+    program = "import sys, flockmq.device; sys.exit('aiohttp' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
 
 

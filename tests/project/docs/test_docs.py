@@ -63,7 +63,9 @@ def test_links_of_a_page_lead_somewhere(page):
 
 
 def test_pages_and_headings_that_the_program_names_exist():
-    sources = [path for folder in ("agent", "broker") for path in (ROOT / folder).rglob("*.py")]
+    sources = [
+        path for folder in ("agent", "broker", "flockmq") for path in (ROOT / folder).rglob("*.py")
+    ]
     named = {each for path in sources for each in PAGE_IN_SOURCE.findall(path.read_text())}
     assert named
     for name, anchor in named:

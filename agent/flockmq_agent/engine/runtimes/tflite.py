@@ -4,7 +4,7 @@ LiteRT is preferred, because it supports current versions of Python and numpy 2,
 tflite-runtime 2.14. It is also 22 times as fast with int8 on x86 (measured). tflite-runtime is for 32-bit Raspberry Pi
 OS. Both have the same `Interpreter`, and only this module knows their names. Inputs and outputs must be numeric;
 integers may be quantised per tensor. The four outputs of a detection model are combined into one
-(`tensors/detection_outputs.py`).
+(`detection_outputs.py`).
 
 Each runtime is probed with a model of 192 bytes, because with numpy 2, tflite-runtime imports without an error but
 fails when the first interpreter is created. Unsupported models raise ModelRejected.

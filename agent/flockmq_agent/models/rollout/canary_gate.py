@@ -1,6 +1,6 @@
 """Holds back a version on this device until its canaries are healthy.
 
-`selection.py` makes the decision. This module supplies the state of the fleet, and publishes which devices this
+`canary_selection.py` decides. This module supplies the state of the fleet, and publishes which devices this
 device is waiting for.
 """
 

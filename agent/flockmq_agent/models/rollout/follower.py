@@ -5,7 +5,7 @@ A manifest goes through these steps. `status_reporter.py` publishes each on `mod
     step                                      status
     validated (`acceptance.py`)               `refused` if it fails
     its files are fetched                     `missing`
-    canaries try it (`canaries/selection.py`)   `waiting`; `held` if it failed on one of them
+    canaries try it (`canary_selection.py`)   `waiting`; `held` if it failed on one of them
     tried here (`trial_runner.py`)            `failed` if it fails; `waiting` if a new input has no value yet
     in use (`version_switcher.py`)            `watched` until its health window is over, then `active` or
                                               `rolled-back`

@@ -2,7 +2,7 @@
 
 A client's kind follows from its certificate, its password or where it connects from, never from its name.
 `permissions.py` determines which right a topic needs. docs/features/access.md shows this table, the backbone's access
-rules are generated from it (`optional/sites/cli/backbone_acl.py`), and a test tries each cell at each interface.
+rules are generated from it (`fleet/backbone/backbone_acl.py`), and a test tries each cell at each interface.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ _AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=2**47 - 1)]
 
 
 class ManifestHead(msgspec.Struct, frozen=True):
-    """The manifest's fields that its signature depends on. `inference/models/manifest.py` has the others."""
+    """The manifest's fields that its signature depends on. `models/manifest.py` has the others."""
 
     site: Id
     name: Id

@@ -11,6 +11,6 @@
     sight       what a sensor sees between the shelves
     layout      the hall's dimensions
 
-`apps/hall/devices/` has each device's device.toml, hall.toml, and the model's versions (`tools/hall_files.py`).
-Only people, sensors and drives are simulated. The devices load no code of this package.
+`flockmq_agent/apps/hall/devices/` has each device's device.toml, hall.toml, and the model's versions
+(`tools/hall_files.py`). Only people, sensors and drives are simulated. The devices load no code of this package.
 """

@@ -19,7 +19,6 @@ from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.models.packages.package import read_package
 from flockmq_agent.models.publishing.lineage import Lineage
 from tests.project.docs.pages import append
-from tests.support.core_alone import delete_optional_features
 from tests.support.paths import ROOT
 from tests.support.program import assert_one_line, output_of, run_cli
 
@@ -219,10 +218,7 @@ print("loaded:", [name for name in sys.modules if name.startswith(("cv2", "flock
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("installed", ["all", "core"])
-def test_swarm_without_a_camera_loads_no_code_for_cameras(tmp_path, monkeypatch, installed):
+def test_swarm_without_a_camera_loads_no_code_for_cameras(tmp_path):
     create_swarm(tmp_path / "plain", "orchard", 1)
-    if installed == "core":
-        delete_optional_features(tmp_path, monkeypatch)
     command = [sys.executable, "-P", "-c", WITHOUT_CAMERA, tmp_path / "plain"]
     assert "loaded: []" in subprocess.check_output(command, text=True)

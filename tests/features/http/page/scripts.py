@@ -4,9 +4,9 @@ import json
 import shutil
 import subprocess
 
-from tests.support.paths import AGENT
+from tests.support.paths import FEATURES
 
-BROWSER = AGENT / "http" / "page" / "browser"
+BROWSER = FEATURES / "http" / "page" / "browser"
 
 
 def run_script(folder, program):

@@ -4,7 +4,7 @@ import gzip
 import re
 
 from flockmq.features.http.page.files import FILES, PageFiles
-from tests.support.paths import AGENT
+from tests.support.paths import FEATURES
 
 BYTES_MAX = 244_000
 PARSES_TEXT = (
@@ -14,11 +14,11 @@ PARSES_TEXT = (
 
 
 def test_files_are_small():
-    assert sum(path.stat().st_size for path in AGENT.glob("**/browser/*")) <= BYTES_MAX
+    assert sum(path.stat().st_size for path in FEATURES.glob("**/browser/*")) <= BYTES_MAX
 
 
 def test_files_load_nothing_from_elsewhere():
-    texts = {path.name: path.read_text() for path in AGENT.glob("**/browser/*")}
+    texts = {path.name: path.read_text() for path in FEATURES.glob("**/browser/*")}
     for name, text in texts.items():
         addresses = set(re.findall(r"(?:https?:)?//[\w.-]+\.\w+[^\s'\"]*", text))
         assert addresses <= {"http://www.w3.org/2000/svg"}, name

@@ -20,7 +20,7 @@ from tests.features.http.page.pages import (
     status,
 )
 from tests.features.http.servers import login
-from tests.support.paths import AGENT
+from tests.support.paths import FEATURES
 from tests.support.users import STORED, written
 from tests.support.waiting import DEADLINE_S, until
 
@@ -188,13 +188,11 @@ async def test_browsers_keep_all_files_but_the_first(tmp_path, encoding):
         assert kept == "no-store"
         others = re.findall(r'="(page/.*?)"', first)
         assert len(others) > 2
-        sources = {path.name: path.read_text() for path in AGENT.glob("**/browser/*")}
+        sources = {path.name: path.read_text() for path in FEATURES.glob("**/browser/*")}
         for path in others:
             kept, text = await load(f"/{path}")
             assert "immutable" in kept
-            assert text == sources[path.rpartition("/")[2]].replace(
-                "../../../http/page/browser", "."
-            )
+            assert text == sources[path.rpartition("/")[2]].replace("../../http/page/browser", ".")
         async with here.browser.get("/page/earlier/main.js") as answer:
             assert answer.status == 404
 

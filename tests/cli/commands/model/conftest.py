@@ -1,0 +1,1 @@
+from tests.agent.inference.conftest import workbench  # noqa: F401 - a fixture
