@@ -1,5 +1,7 @@
 """The will of a node's program."""
 
+import pickle
+
 import pytest
 
 import flockmq
@@ -21,6 +23,10 @@ async def with_garden(kitchen, program):
         await garden.publish(TOPIC, "online", qos=1, retain=True)
         await until(lambda: kitchen.retained_value(TOPIC) == b"online", "the value")
         await program(garden)
+
+
+def test_will_can_be_passed_to_another_process():
+    assert pickle.loads(pickle.dumps(WILL)) == WILL
 
 
 async def test_will_is_published_if_an_exception_ends_the_program():

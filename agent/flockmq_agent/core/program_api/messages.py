@@ -105,8 +105,7 @@ class Will(_WillFields):
         topic: str,
         payload: Payload,
         qos: QoS = 0,
-        *,
-        retain: bool = False,
+        retain: bool = False,  # noqa: FBT001, FBT002 - `copy` and `pickle` pass it by position
     ) -> Self:
         """Create the will."""
         return super().__new__(cls, topic, payload, qos, retain)
