@@ -41,7 +41,7 @@ __all__ = ["run"]
 
 PICTURE_TOPIC: Final = "local/flockmq/picture"
 REQUEST_S: Final = 3.0
-"""The releases that `--against` measures may lack the topic's constant, and keep a request for this long."""
+"""Only for 0.15.0: it keeps encoding frames for this long after the recorder has gone."""
 FRAMES_PER_S: Final = 20
 TURNS: Final = 10
 WARM_UP_FRAMES: Final = 5
@@ -105,7 +105,7 @@ async def _measure_recording(
                 bits_per_s.append(
                     8 * (link.carried_bytes - before_bytes) / (time.monotonic() - before_s)
                 )
-            await asyncio.sleep(REQUEST_S)  # the device encodes until the last request has lapsed
+            await asyncio.sleep(REQUEST_S)
     finally:
         await link.close()
     alone_ms, recorded_ms = (median(ms for ms, _ in each) for each in (alone, recorded))

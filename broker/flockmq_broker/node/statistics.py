@@ -1,4 +1,4 @@
-"""The result types of `BrokerNode.statistics` and `BrokerNode.progress`."""
+"""The result types of `BrokerNode.statistics` and `Replication.progress`."""
 
 from __future__ import annotations
 

@@ -81,9 +81,8 @@ class ReadingsFile:
         self._downtime = Downtime(stored.at_ms, stored.clock, local_device.node.ran_until_ms)
         self._earlier = [(batch, Downtime(batch.at_ms, batch.clock)) for batch in stored.waiting]
         """The readings of earlier starts, with the ages that they were saved with, and the time since then."""
-        waiting = _versions(
-            *stored.waiting
-        )  # files up to release 0.15.0 have these in `readings` too
+        # Files up to release 0.15.0 have the waiting readings in `readings` too.
+        waiting = _versions(*stored.waiting)
         others = [
             reading for reading in stored.readings if waiting.get(reading.name) != reading.version
         ]

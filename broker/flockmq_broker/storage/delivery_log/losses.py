@@ -41,7 +41,6 @@ class LossCause(StrEnum):
     PAST_GONE = "it read past messages so slowly that some were no longer kept"
     NOT_IN_COPY = "its session came from another device, which may not have had all of them"
     STAYED = "its session came from another device, and they must not leave that"
-    SUBSCRIBED_APART = "it had subscribed at a device that was cut off from its session here"
     SUBSCRIPTIONS_LEFT = "its session went on at another device, which may lack subscriptions"
 
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from flockmq_broker.optional.migration.backlog_head import backlog_head
 from flockmq_broker.optional.migration.host import MigrationError
 from flockmq_broker.optional.migration.limits import CALL_S, PAGE_BYTES, PAGE_MESSAGES
-from flockmq_broker.optional.migration.merging.filter_offers import add_filters
+from flockmq_broker.optional.migration.merging.added_filters import add_filters
 from flockmq_broker.optional.migration.merging.selection import MergeSelection
 from flockmq_broker.optional.migration.tap import collected_filters
 from flockmq_broker.optional.migration.transfer.fetch import check_room
