@@ -378,6 +378,8 @@ async def test_complete_files_of_the_manual_make_devices(release, tmp_path):
     refused = {}
     for name, path in manual_of(release, tmp_path):
         if name.endswith("complete"):
+            if release == "0.5.0":  # its speed commands need the changelog's upgrade step
+                path.write_text(path.read_text().replace("\nfallback", '\nsafe = "zero"\nfallback'))
             try:
                 await flockmq.Device(replace(load(path), state=str(path.parent / "state"))).stop()
             except flockmq.FlockmqError as error:
