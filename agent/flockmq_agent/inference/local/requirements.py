@@ -90,8 +90,7 @@ class ModelRequirements:
 
     def checked(self, filled: FilledInput) -> FilledInput:
         """Return an input, marked as incomplete if the model may give no result on it."""
-        if self._names:
-            self._needs = tuple(filled.basis.moments) if filled.basis else ()
+        self._needs = tuple(filled.basis.moments) if filled.basis else ()
         lacks = self._verdict(self._missing_from(filled.basis) if filled.basis else self.missing())
         return filled._replace(age=filled.age._replace(lacks=lacks)) if lacks else filled
 
@@ -170,4 +169,5 @@ class ModelRequirements:
                         sensor or UNNAMED, entry.evidence, entry.measured_ns, now_ns
                     )
                 )
+        deadlines += self._own.of_pose(self._needs)
         return next((one.why for one in deadlines if one.has_passed(now_ns)), "")

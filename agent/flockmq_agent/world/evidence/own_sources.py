@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from flockmq_agent.contract.text.names import UNNAMED, as_id
 from flockmq_agent.world.evidence.deadline import Deadline
 from flockmq_agent.world.evidence.required_sources import flaw_of_scan
+from flockmq_agent.world.floor.ground import Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.values.floor_values import NO_POSE
 from flockmq_agent.world.views.view import complete_ns
 
 if TYPE_CHECKING:
@@ -183,6 +185,12 @@ class OwnSources:
             yield self.of_source(name, what, observer.scanned_ns if observer else -math.inf, now_ns)
             if observer is None and name in self._with_objects:
                 yield Deadline.missing(f"{what} has expired, and its objects have left the map")
+
+    def of_pose(self, needs: Iterable[Need]) -> Iterator[Deadline]:
+        """Yield the deadline of the robot's pose, if something is measured from it. No result precedes the first."""
+        own = self._world.floor_state.own_pose
+        if own and any(isinstance(need.where, Sector) for need in needs):
+            yield Deadline(own.expires_ns, own.problem or NO_POSE)
 
     def of_all_sensors(self, now_ns: int) -> Iterator[Deadline]:
         """Yield the deadline of each reading of a configured sensor. Only a camera's count comes with each frame."""

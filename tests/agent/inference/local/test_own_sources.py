@@ -10,6 +10,7 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.own_sensors import frozen_ms_for, sensors_of_model
 from flockmq_agent.core.parts.events import StopEvent
+from flockmq_agent.world.floor.own_pose import OwnPose
 from tests.agent.inference.local.rig import Features, Rig, fields, model
 from tests.agent.world.floor_messages import HALL, layout, scan, thing
 
@@ -69,6 +70,36 @@ async def test_blind_lidar_stops_the_robot_at_once():
     async with robot() as rig:
         send(rig, lidar(covers=None, is_partial=True))
         assert not any((await watch(rig, 1))[3:])
+
+
+def locate(rig, problem=""):
+    own = OwnPose("hall", time.monotonic_ns(), (0, 0, 0), problem=problem)
+    rig.world.floor_state.set_own_pose(own)
+
+
+async def test_robot_stops_when_its_pose_is_too_old():
+    async with robot() as rig:
+        locate(rig)
+        permits = await watch(rig, 4)
+        assert all(permits[:14])
+        assert not any(permits[16:])
+        locate(rig)
+        assert all((await watch(rig, 1))[3:])
+
+
+async def test_robot_stops_when_its_localisation_fails():
+    async with robot() as rig:
+        locate(rig)
+        assert all(await watch(rig, 0.5))
+        locate(rig, problem="the pose is not valid")
+        assert not any((await watch(rig, 1))[3:])
+        assert why_stopped(rig) == "the pose is not valid"
+
+
+async def test_model_that_reads_only_a_zone_needs_no_pose():
+    async with robot("floor/hall/zones.press.watched") as rig:
+        locate(rig)
+        assert all(await watch(rig, 4))
 
 
 @pytest.mark.parametrize(
