@@ -44,6 +44,8 @@ logger = get_logger(__name__)
 
 ANNOUNCE_S: Final = 0.2
 """How long changes are collected before the fleet is told. A healthy agent's answer then goes in the same message."""
+_AGENT: Final = ""
+"""Stands for a swarm's agent among the topics of a device's commands."""
 
 
 class _Motors(msgspec.Struct):
@@ -51,6 +53,8 @@ class _Motors(msgspec.Struct):
 
     stopped: bool
     awaits_joystick: bool = False
+    commands: tuple[str, ...] = ()
+    """The topics of the commands whose motors are meant; empty for those of a swarm's agent, or of the only command."""
 
 
 class StopSignalPart(Part):
@@ -72,7 +76,11 @@ class StopSignalPart(Part):
             OperatorWatch(context, self._permit, self._publish) if self._is_robot else None
         )
         self._signal: dict[str, str] | None = None
-        self._motors_have_stopped = False
+        self._movers = {command.for_device(config.device).topic for command in config.command}
+        """What moves something on this device. Each must report that its motors have stopped."""
+        if config.swarm:
+            self._movers.add(_AGENT)
+        self._stopped: set[str] = set()
         self._announced = self._state()
         self._changed = asyncio.Event()
 
@@ -122,6 +130,10 @@ class StopSignalPart(Part):
                 f"drive_alone = true at the top of {self._config_files}", NOTE,
             )  # fmt: skip
 
+    @property
+    def _motors_have_stopped(self) -> bool:
+        return self._movers <= self._stopped
+
     def _state(self) -> tuple[str, dict[str, str]]:
         """Return `stop` and `stop_reasons` of the device's resources."""
         stop = STOP_OFF
@@ -143,12 +155,17 @@ class StopSignalPart(Part):
         except (ValueError, RecursionError) as error:
             logger.warning("%s: %s is ignored: %s", self._local_device.device, MOTORS_TOPIC, error)
             return
-        self._motors_have_stopped = motors.stopped
-        self._permit.awaits_joystick = motors.awaits_joystick
+        meant = self._movers.intersection(
+            motors.commands or (self._movers if len(self._movers) == 1 else [_AGENT])
+        )
+        self._stopped = self._stopped | meant if motors.stopped else self._stopped - meant
+        if not motors.commands:
+            self._permit.awaits_joystick = motors.awaits_joystick
         self._publish()
 
     def _publish(self) -> None:
-        self._motors_have_stopped &= self._permit.operators == STOPPED
+        if self._permit.operators != STOPPED:
+            self._stopped.clear()
         if (signal := self._permit.signal) != self._signal:
             before, self._signal = self._signal or {}, signal
             self._local_device.publish_local(STOP_TOPIC, signal)

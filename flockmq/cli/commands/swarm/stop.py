@@ -103,8 +103,8 @@ class Confirmations:
                 f"{each.value:g} on {printable(each.topic)}" for each in resources.commands
             )
             return (
-                f"it has the stop and publishes {values}, but nothing has reported on {MOTORS_TOPIC} that its motors "
-                "have stopped"
+                f"it has the stop and publishes {values}, but not all of its motors are reported as stopped on "
+                f"{MOTORS_TOPIC}"
             )
         return (
             "it has the stop, but its agent has not reported that the motors have stopped, so they may still be "

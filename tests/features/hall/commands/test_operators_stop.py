@@ -30,3 +30,23 @@ async def test_command_is_at_its_safest_value_and_not_at_its_fallback():
         await asyncio.sleep(2)
         assert problems() == ["the robot is stopped"]
         assert await speed_after(GO) == 1.5
+
+
+@pytest.mark.virtual_time
+async def test_robot_with_two_commands_is_stopped_only_once_both_are_reported():
+    async def state_after(report):
+        await robot.node.publish("local/flockmq/motors", {"stopped": True} | report)
+        await asyncio.sleep(2)
+        return [each["what"] for each in robot.report()["problems"] if "stop" in each["what"]]
+
+    settings = curve_settings()
+    settings["command"] += curve_settings(topic="{device}/arm")["command"]
+    async with LocalFleet() as fleet:
+        robot = await fleet.add_device(settings)
+        await order(robot, STOP)
+        for report in {}, {"commands": ["speed"]}, {"commands": ["arm"]}:
+            assert await state_after(report) == ["the robot is told to stop"]
+        assert await state_after({"commands": ["r1/arm"]}) == ["the robot is stopped"]
+        await order(robot, GO)
+        await order(robot, STOP)
+        assert await state_after({"commands": ["r1/arm"]}) == ["the robot is told to stop"]
