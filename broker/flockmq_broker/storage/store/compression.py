@@ -75,7 +75,7 @@ class Compressor:
         if is_acknowledged:
             has_own_sync = journal.synced_bytes >= self._acknowledged_end
             self._acknowledged_end = journal.size_bytes
-            # A journal without compressed records stays readable for earlier releases.
+            # Padding fills a journal sooner, so only one with the long records of tables gets it.
             if has_own_sync and self._dictionary:
                 self._pad_unless_room_for(self._group_bytes)
             self._group_bytes = 0
