@@ -24,6 +24,7 @@ from flockmq_broker.base.files.background_writes import RunWrite, write_now
 from flockmq_broker.base.files.secret_file import read_secret, write_file
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.wire.tags import UntrustedCertificateError
+from flockmq_broker.security.alpn import KEYS_ALPN, RELAY_ALPN
 from flockmq_broker.security.authority.expiry import ExpiryWatch, authority_validity
 from flockmq_broker.security.identity.folder import (
     AUTHORITY_FILE,
@@ -70,11 +71,6 @@ if TYPE_CHECKING:
 
 logger = get_logger(__name__)
 
-KEYS_ALPN: Final = "flockmq-datagrams/1"
-"""The ALPN name of a connection that fetches the keys for datagrams."""
-RELAY_ALPN: Final = "flockmq-relay/1"
-"""The ALPN name by which a member declares that it forwards another program's connection. Its certificate is then no
-login."""
 _REASONS_MAX: Final = 32
 """Reasons that are counted separately; a certificate of the fleet can be invalid in a dozen ways."""
 _NEIGHBOURS_MAX: Final = 256

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from statistics import median_low
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.world.evidence.floor_changes import UNEXAMINED_MAX, FloorChanges
@@ -94,7 +93,7 @@ class FloorSchedule:
         """Note the arrival of the robot's own pose, which always decides."""
         if self._pose_ns is not None and now_ns > self._pose_ns:
             self._periods_ns.append(min(now_ns - self._pose_ns, PERIOD_NS_MAX))
-            self._period_ns = median_low(self._periods_ns)
+            self._period_ns = sorted(self._periods_ns)[(len(self._periods_ns) - 1) // 2]
         self._pose_ns = self._received_ns = now_ns
 
     def decides_after_messages(self, now_ns: int) -> bool:

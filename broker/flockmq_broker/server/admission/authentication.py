@@ -23,8 +23,8 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import NotAdmitted
 from flockmq_broker.mqtt.client_packets import REFUSED_NOT_AUTHORIZED, REFUSED_UNAVAILABLE, Connect
+from flockmq_broker.security.alpn import RELAY_ALPN
 from flockmq_broker.security.identity.tls import is_for_links
-from flockmq_broker.security.trust import RELAY_ALPN
 from flockmq_broker.security.users.users_file import ANYBODY, Anonymous, User
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
 from flockmq_broker.server.admission.password_logins import ClientRefusedError, PasswordLogins

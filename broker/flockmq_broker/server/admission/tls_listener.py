@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.security.trust import KEYS_ALPN, RELAY_ALPN
+from flockmq_broker.security.alpn import KEYS_ALPN, RELAY_ALPN
 from flockmq_broker.server.admission.handshake_queue import HandshakeQueue
 from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
 from flockmq_broker.server.transport.deadlines import Deadline

@@ -18,8 +18,8 @@ from flockmq_broker.base.errors import NotAdmitted
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.time_limits import time_limit
 from flockmq_broker.mesh.link.datagram_channel import Channel
+from flockmq_broker.security.alpn import KEYS_ALPN
 from flockmq_broker.security.identity.member import Role
-from flockmq_broker.security.trust import KEYS_ALPN
 from flockmq_broker.server.transport.tls_handshake import client_handshake
 
 if TYPE_CHECKING:
