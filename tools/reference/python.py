@@ -8,7 +8,6 @@ from __future__ import annotations
 import inspect
 import re
 import textwrap
-from functools import cached_property
 from operator import attrgetter
 from typing import Any, Final, get_origin
 
@@ -76,7 +75,6 @@ GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
             "messages",
             "linked",
             "port",
-            "world",
             "readings",
             "changes",
             "setting",
@@ -235,9 +233,8 @@ def _entry(name: str, methods: tuple[str, ...]) -> list[str]:
         found.append(f"These methods are those of [Device](#device), without `await`: {names}.")
     for method in (each for each in methods if each not in twins):
         function = getattr(member, method)
-        if isinstance(function, property | cached_property):
-            getter = function.fget if isinstance(function, property) else function.func
-            result = inspect.signature(getter).return_annotation
+        if isinstance(function, property):
+            result = inspect.signature(function.fget).return_annotation
             found += [f"```python\n{method}: {result}\n```", *_docstring(function)]
             continue
         found += [f"```python\n{_signature(method, function)}\n```", *_docstring(function)]
