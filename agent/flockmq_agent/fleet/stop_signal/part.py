@@ -24,7 +24,6 @@ from flockmq_agent.contract.local_topics import (
 )
 from flockmq_agent.contract.payloads.problem import NOTE, TEXT_CHARACTERS_MAX
 from flockmq_agent.contract.payloads.resources import STOP_OFF, STOP_ON, STOP_UNHEARD
-from flockmq_agent.core.config.swarm_folder import config_files
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ResourcesChangedEvent, StopEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -64,10 +63,7 @@ class StopSignalPart(Part):
         self._local_device = context.local_device
         self._emit = context.parts.emit
         config = context.config
-        self._world, self._config_files = (
-            context.world,
-            config_files(has_swarm_folder=bool(config.swarm)),
-        )
+        self._world = context.world
         self._is_robot = config.is_robot
         self._is_new_rover = context.node.joining and not config.command
         self._noun = "rover" if config.swarm else "robot"
@@ -126,8 +122,8 @@ class StopSignalPart(Part):
         elif self._permit.operators == UNINFORMED and self._world.catch_up == ALONE:
             yield ProblemFinding(
                 "stop", f"the {self._noun} waits for its fleet", UNINFORMED,
-                f"switch on another device, or run `flockmq swarm go` at this one; to let it start alone, write "
-                f"drive_alone = true at the top of {self._config_files}", NOTE,
+                "switch on another device, or run `flockmq swarm go` at this one; to let it start alone, write "
+                "drive_alone = true at the top of device.toml", NOTE,
             )  # fmt: skip
 
     @property

@@ -1,10 +1,12 @@
 """A device retains the reasons for which its robot must stand."""
 
+import asyncio
 import json
 
 import pytest
 
 from flockmq.device import Device
+from flockmq.testing import LocalFleet
 from flockmq_agent.contract.local_topics import STOP_TOPIC
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.parts.events import StopEvent
@@ -31,3 +33,18 @@ async def test_robot_may_drive_only_when_each_cause_has_ended(tmp_path):
         assert await signal_after(("model", "")) == {"operator": STOPPED}
         await order(device, "null")
         assert await signal_after() == {}
+
+
+@pytest.mark.virtual_time
+async def test_waiting_rover_names_each_config_file_once(tmp_path):
+    (tmp_path / "rover.toml").touch()
+    async with LocalFleet() as fleet:
+        await fleet.add_device({"device": "r1", "swarm": str(tmp_path)})
+        await fleet.add_device({"device": "camera"})
+        await asyncio.sleep(2)
+        fleet.cut("r1")
+        await fleet.restart("r1")
+        await asyncio.sleep(20)
+        problems = fleet.device("r1").report()["problems"]
+        (advice,) = (each["do"] for each in problems if each["kind"] == "stop")
+        assert advice.endswith("drive_alone = true at the top of rover.toml or device.toml")
