@@ -25,7 +25,7 @@ from flockmq.cli.apps.swarm.run_until_eof import BROKEN
 from flockmq.cli.apps.swarm.shared_simulator import NAME, SCRIPT, SharedSimulator
 from flockmq_agent.contract.local_topics import AGENTS_TOPIC
 from flockmq_broker.api.errors import FlockmqError
-from flockmq_broker.api.runtime import time_limit
+from flockmq_broker.api.runtime import cancel_and_wait, time_limit
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Mapping
@@ -196,6 +196,11 @@ async def run_simulator(
         await process.stop()
 
 
+async def _watch(task: asyncio.Task[None]) -> None:
+    """Wait for a task and raise its error, but leave it running if the caller is cancelled."""
+    await asyncio.shield(task)
+
+
 class Agents:
     """The processes of all agents. One that ends starts again after AWAY_S, unless it is broken.
 
@@ -229,9 +234,15 @@ class Agents:
         """Run the agents until cancelled, and then stop them."""
         while True:
             self._must_restart.clear()
-            await run_until_one_ends(
-                self._prepare_restart(), self._simulate(), *map(self._keep_running, self._ports)
-            )
+            simulating = asyncio.create_task(self._simulate())
+            try:
+                await run_until_one_ends(
+                    self._prepare_restart(),
+                    _watch(simulating),
+                    *map(self._keep_running, self._ports),
+                )
+            finally:
+                await cancel_and_wait(simulating)  # last, since the agents stop their motors in it
             await asyncio.gather(*map(self._announce_restart, self._ports))
 
     def restart(self) -> None:
