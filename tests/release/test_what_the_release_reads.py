@@ -1,6 +1,7 @@
 """Only for 0.15.0: this code still sends and stores what that release reads. Its own code does the reading here."""
 
 import asyncio
+import shutil
 import sqlite3
 import sys
 from contextlib import closing
@@ -9,9 +10,11 @@ from random import Random
 import pytest
 
 import flockmq
+from flockmq_broker.mesh.events import MeshChanges, ProgramBundle
 from flockmq_broker.mesh.link.datagram_channel import Interest, encode_interest
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
+from flockmq_broker.storage.store.state_store import Store
 from sim.devices.releases import LAST, release
 from tests.support.program import started
 from tests.support.releases import environment
@@ -57,6 +60,22 @@ async def test_release_finds_the_database_undamaged_and_its_wills_current(old, t
     with closing(old.store.Store(tmp_path)) as store:
         assert store.boot().retained["lamp"].payload == b"on"
     assert not [*tmp_path.glob("*damaged*")]
+
+
+def test_release_ignores_the_bundles_of_programs_in_database_and_journal(old, tmp_path):
+    bundles = [ProgramBundle("p", 5, 1, sequence, b"h", b"b", 0) for sequence in (1, 2)]
+    with closing(Store(tmp_path / "a")) as store:
+        store.boot()
+        store.commit(MeshChanges(programs=bundles[:1]))
+        store.checkpoint()
+        released, passed = {("q", 5): (1, 1)}, {("p", 5): (1, 2)}
+        store.commit(MeshChanges(programs=bundles[1:], programs_released=released, passed=passed))
+        killed = shutil.copytree(tmp_path / "a", tmp_path / "killed")
+    with closing(old.store.Store(killed)) as store:
+        assert store.boot().passed == passed
+    with closing(Store(killed)) as store:
+        assert store.boot().programs == bundles[:1]
+    assert not [*killed.glob("*damaged*")]
 
 
 PROGRAM = """

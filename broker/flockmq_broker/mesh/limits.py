@@ -118,10 +118,10 @@ it has no use for."""
 OBSOLETE_BYTES_MAX: Final = LOG_BYTES_MAX // 8
 """Bytes on disk of the expired and superseded bundles that the log holds before it replaces them by skip records."""
 STORED_BYTES_MAX: Final = 3 * LOG_BYTES_MAX
-"""The limit on bytes on disk, which applies separately to own and to relayed bundles. It allows for a full log, the
+"""The limit on bytes on disk, separately for own, relayed and programs' bundles. It allows for a full log, the
 obsolete bundles that it keeps, and those not yet deleted."""
 STORED_BUNDLES_MAX: Final = 3 * LOG_BUNDLES_MAX
-"""The most bundles on disk. The limit applies separately to own and to relayed bundles."""
+"""The most bundles on disk. The limit applies separately to own, relayed and programs' bundles."""
 OWN_STORED_BYTES: Final = 1024 * 1024
 """Bytes of own bundles per lane that stay on disk although all devices have them, in case those lose power. About
 6,000 obstacle updates, which a boot has to decode. An estimate, not measured."""

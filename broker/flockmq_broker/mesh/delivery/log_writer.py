@@ -7,20 +7,26 @@ Other devices may hold a bundle in memory only, and a night empties all memories
 every known device has it, or the log evicts it. Only a neighbour's digests prove what a device has. An origin that is
 not linked to all others therefore keeps its whole share of the log. Digests do not show holes, so it also keeps a
 stream while a device searches for bundles of it. Each link begins with that search, before the first digest.
+
+A program has no disk, so the device that it links to stores its bundles by the same rule. They are part of the commit
+that stores their stream's position, and no frame waits for them.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.events import OwnBundle, RelayedBundle
+from flockmq_broker.mesh.events import OwnBundle, ProgramBundle, RelayedBundle
 from flockmq_broker.mesh.limits import MS, OWN_STORED_BUNDLES, OWN_STORED_BYTES, STREAMS_MAX
 from flockmq_broker.mesh.tables.departures import is_unnamed_program
 from flockmq_broker.mesh.tables.newest_events import EVENTS_LANE
 from flockmq_broker.mesh.wire.bundle import START, URGENT_PRIORITY
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
     from flockmq_broker.mesh.events import MeshChanges, RestoredState
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.tables.log import EncodedBundle
@@ -30,6 +36,21 @@ if TYPE_CHECKING:
 _SEARCHED_MS: Final = 3_600_000
 """For how long a search keeps a stream on disk. It is not repeated while answers arrive, and a link of 80 kbit/s
 carries a whole log in this time."""
+_REVIEW_MS: Final = 60_000
+"""The interval at which the stored bundles of programs are reviewed. They are deleted once all devices have had them
+at two reviews in a row. That leaves a device time to sync its disk, or its link time to fail after a power cut."""
+
+
+@dataclass(slots=True)
+class _ProgramStream:
+    """A stream of a program that has bundles on this device's disk."""
+
+    last: Position = START
+    """The highest stored position."""
+    reached: Position = START
+    """The position that all devices had reached at the last review."""
+    released: Position = START
+    """No bundle up to this position is stored."""
 
 
 class LogWriter:
@@ -44,7 +65,12 @@ class LogWriter:
         self._neighbours: dict[str, None] = dict.fromkeys(restored.heard)
         """The devices that this one has met, which need not have published anything."""
         self._searched_until_ns: dict[Stream, int] = {}
-        """By own stream: until when some device counts as having a hole in it."""
+        """By stored stream: until when some device counts as having a hole in it."""
+        self._programs: dict[Stream, _ProgramStream] = {}
+        """The streams of programs that have stored bundles. A stream leaves at the latest when the log has none."""
+        for bundle in restored.programs:
+            self._note_stored(bundle)
+        self._next_review_ns = 0
         self._own_dropped = restored.own_held
         """By lane: the position up to which this device had deleted its bundles from the disk before the start."""
         self._unawaited_own = 0
@@ -61,8 +87,26 @@ class LogWriter:
         if self._all_devices_alive and state.log.is_over_quota(stored.stream):
             self._trim(stored.stream)
         if self._keeps_relayed:
-            expires = 0 if stored.expires_ns is None else state.clock.read(stored.expires_ns)
+            expires = self._expiry_of(stored)
             state.changes.relayed.append(RelayedBundle(stored.head, stored.body, expires))
+        origin = state.peers.get(stored.header.origin)
+        if origin is not None and origin.hello is not None and origin.hello.is_program:
+            bundle = ProgramBundle(
+                *stored.stream, *stored.position, stored.head, stored.body, self._expiry_of(stored)
+            )
+            state.changes.programs.append(bundle)
+            self._note_stored(bundle)
+
+    def _expiry_of(self, stored: EncodedBundle) -> int:
+        return 0 if stored.expires_ns is None else self._state.clock.read(stored.expires_ns)
+
+    def _note_stored(self, bundle: ProgramBundle) -> None:
+        kept = self._programs.get(bundle.stream)
+        if kept is None:
+            kept = self._programs[bundle.stream] = _ProgramStream()
+        kept.last = max(kept.last, bundle.position)
+        if bundle.position <= kept.released:
+            kept.released = START
 
     def add_own(self, stored: EncodedBundle, *, may_sync_later: bool) -> None:
         """Add a reliable bundle that this device has just finished to the log, and store it."""
@@ -81,11 +125,13 @@ class LogWriter:
                 del self._neighbours[next(iter(self._neighbours))]
 
     def on_search(self, request: BundleRequest, now_ns: int) -> None:
-        """Note the own streams in which a device has holes."""
+        """Note the own streams, and the stored ones of programs, in which a device has holes."""
         state = self._state
         for origin, lane, *_ in request.ranges:
-            if origin == state.device and (origin, lane) in state.streams.reliable:
-                self._searched_until_ns[origin, lane] = now_ns + _SEARCHED_MS * MS
+            stream = (origin, lane)
+            is_own = origin == state.device and stream in state.streams.reliable
+            if is_own or stream in self._programs:
+                self._searched_until_ns[stream] = now_ns + _SEARCHED_MS * MS
 
     def release_own(self, stream: Stream, replicated: Position, now_ns: int) -> None:
         """Delete the stored bundles of an own stream that nobody needs. A neighbour has them up to `replicated`.
@@ -96,24 +142,53 @@ class LogWriter:
         upto = min(replicated, state.log.tail_start(stream, OWN_STORED_BYTES, OWN_STORED_BUNDLES))
         if upto > START:
             evicted = state.log.low_water_marks.get(stream, START)
-            upto = min(upto, max(evicted, self._position_of_all(stream, upto, now_ns)))
+            reached = self._position_of_all(self._known_devices(now_ns), stream, upto, now_ns)
+            upto = min(upto, max(evicted, reached))
         if upto > START:
             state.changes.own_held[stream[1]] = upto
             if stream[1] == EVENTS_LANE:
                 state.newest_events.store_own(upto, state.clock, state.changes)
 
-    def _position_of_all(self, stream: Stream, upto: Position, now_ns: int) -> Position:
-        """Return the position that every known device has reached in a stream, or `upto` if that is lower."""
+    def _release_programs(self, now_ns: int) -> None:
+        """Delete the stored bundles of programs that every known device has, or that have left the log."""
+        state = self._state
+        # A device that has not met its fleet yet knows nobody who could lack them.
+        is_alone, devices = state.is_alone(), dict.fromkeys(self._known_devices(now_ns))
+        for stream, kept in list(self._programs.items()):
+            reached = (
+                START if is_alone else self._position_of_all(devices, stream, kept.last, now_ns)
+            )
+            first = state.log.first_position(stream)
+            evicted = kept.last if first is None else (first[0], first[1] - 1)
+            upto, kept.reached = max(evicted, min(reached, kept.reached)), reached
+            if upto > kept.released:
+                state.changes.programs_released[stream] = kept.released = upto
+            if upto >= kept.last:
+                del self._programs[stream]
+                self._searched_until_ns.pop(stream, None)
+
+    def _position_of_all(
+        self, devices: Iterable[str], stream: Stream, upto: Position, now_ns: int
+    ) -> Position:
+        """Return the position that all devices but its origin have reached in a stream, or `upto` if that is lower."""
         if now_ns < self._searched_until_ns.get(stream, 0):
             return START
+        for device in devices:
+            if device != stream[0]:
+                if (peer := self._state.peers.get(device)) is None:
+                    return START
+                upto = min(upto, peer.progress.entries.get(stream, (START, START))[0])
+        return upto
+
+    def _known_devices(self, now_ns: int) -> Iterator[str]:
+        """Yield the other devices for which bundles are kept, some of them more than once."""
         state, streams = self._state, self._state.streams
         origins = (origin for origin, _ in chain(streams.reliable, streams.best_effort))
         for device in chain(self._neighbours, origins):
-            if (peer := state.peers.get(device)) is not None:
-                upto = min(upto, peer.progress.entries.get(stream, (START, START))[0])
-            elif device != state.device and not self._has_left(device, now_ns):
-                return START
-        return upto
+            if device in state.peers or (
+                device != state.device and not self._has_left(device, now_ns)
+            ):
+                yield device
 
     def _has_left(self, name: str, now_ns: int) -> bool:
         """Return whether an origin will not return: it is a program, or a device that the fleet no longer lists."""
@@ -149,13 +224,16 @@ class LogWriter:
         state.changes.skips = [
             skip
             for stream, skip in state.log.take_skips()
-            if self._keeps_relayed or stream[0] == state.device
+            if self._keeps_relayed or stream[0] == state.device or stream in self._programs
         ]
 
-    def on_timer(self) -> None:
-        """Store the skip records if they have changed."""
+    def on_timer(self, now_ns: int) -> None:
+        """Store the skip records if they have changed, and review the stored bundles of programs if that is due."""
         if self._state.log.has_skips_to_store or self._has_fetched_skips:
             self.store_skips()
+        if self._programs and now_ns >= self._next_review_ns:
+            self._next_review_ns = now_ns + _REVIEW_MS * MS
+            self._release_programs(now_ns)
 
     def end_commit(self, changes: MeshChanges) -> bool:
         """Start counting for the next commit. Return whether no publisher waits for an own bundle in `changes`."""

@@ -228,7 +228,7 @@ class MeshTimers:
         self._count_constant_rate()
         self._backlog.relieve_publishers(now_ns)
         state.log.expire(now_ns)
-        self._log_writer.on_timer()
+        self._log_writer.on_timer(now_ns)
         previews.run_housekeeping(state, now_ns)
         state.interests.expire(now_ns)
         self._muting.on_timer(now_ns)

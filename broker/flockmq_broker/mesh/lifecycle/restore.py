@@ -1,9 +1,9 @@
 """Restores the mesh from its stored state after a boot.
 
 Restored messages are history: they feed the world, but are not delivered as new messages. Stream positions and the
-retained map are restored at once. The device's own bundles return to the log, for neighbours that lack them. If the
-relay log is on disk, so do the bundles of other devices, and the low-water marks show how much of each stream is
-complete.
+retained map are restored at once. The device's own bundles and those of its programs return to the log, for neighbours
+that lack them. If the relay log is on disk, so do the bundles of other devices. The low-water marks show how much of
+each stream is complete.
 
 - A stored bundle that does not decode is counted and skipped.
 - A step of the clock since the state was stored does not count as time that has passed (`clock_steps.py`).
@@ -15,12 +15,14 @@ complete.
 
 from __future__ import annotations
 
+import heapq
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from flockmq_broker.mesh.delivery import previews
 from flockmq_broker.mesh.delivery.jumps import start_stream
 from flockmq_broker.mesh.delivery.large_messages import without_unfinished
+from flockmq_broker.mesh.events import OwnBundle
 from flockmq_broker.mesh.lifecycle.rename import origin_of
 from flockmq_broker.mesh.limits import CLOCK_BACK_MS, MS, REPLAY_MESSAGES_MAX
 from flockmq_broker.mesh.retained.clock_steps import follow_step
@@ -42,11 +44,13 @@ from flockmq_broker.mesh.wire.skip import Skip, check_skip
 from flockmq_broker.mesh.wire.tags import covered_bytes, with_tag
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
     from flockmq_broker.mesh.admission.validator import BundleValidator
     from flockmq_broker.mesh.delivery.delivery import BundleDelivery
     from flockmq_broker.mesh.events import (
         MeshChanges,
-        OwnBundle,
+        ProgramBundle,
         RelayedBundle,
         RestoredState,
         StoredEvents,
@@ -108,6 +112,7 @@ def restore(
     if len(complete) < len(stored):
         state.changes.own_replaced, state.changes.own = True, complete
     names = {origin_of(own.head) for own in complete} if restored.skips else set()
+    names.update(bundle.origin for bundle in restored.programs)
     streams = {
         _restore_skip(state, skip, names, keeps_relayed=restored.keeps_relayed)
         for skip in restored.skips
@@ -115,12 +120,12 @@ def restore(
     for position, events in sorted(restored.newest_events.items()):
         state.newest_events.note_stored(position, len(events.topics))
         _restore_events(state, validator, events, step_ms, now_ns)
-    for own in complete:
-        expires = restored.own_expiries.get((own.lane, *own.position))
-        streams.add(_restore_own(state, validator, own, expires, step_ms, now_ns))
-    streams |= {
-        _restore_relayed(state, validator, relayed, step_ms, now_ns) for relayed in restored.relayed
-    }
+    for bundle in _in_log_order(complete, restored):
+        if isinstance(bundle, OwnBundle):
+            expires = restored.own_expiries.get((bundle.lane, *bundle.position))
+            streams.add(_restore_own(state, validator, bundle, expires, step_ms, now_ns))
+        else:
+            streams.add(_restore_relayed(state, validator, bundle, step_ms, now_ns))
     for stream in sorted(stream for stream in streams if stream is not None):
         state.log.lower_low_water_mark(stream)
         state.vector.mark_lowered(stream)
@@ -131,8 +136,29 @@ def restore(
     previews.show_restored(state, now_ns)
 
 
+def _in_log_order(
+    own: list[OwnBundle], restored: RestoredState
+) -> Iterator[OwnBundle | ProgramBundle | RelayedBundle]:
+    """Yield each stored bundle once. The own ones and those of programs are merged by age, the order of eviction."""
+    if restored.programs:
+        relayed = {bundle.head for bundle in restored.relayed}
+        programs = [bundle for bundle in restored.programs if bundle.head not in relayed]
+        sources: list[Sequence[OwnBundle | ProgramBundle]] = [own, programs]
+        yield from heapq.merge(*sources, key=_stamp_of)
+    else:
+        yield from own
+    yield from restored.relayed
+
+
+def _stamp_of(bundle: OwnBundle | ProgramBundle) -> int:
+    try:
+        return decode_header(bundle.head).clock
+    except InvalidBundleError:
+        return 0  # it is counted when it is restored
+
+
 def _restore_skip(
-    state: MeshState, skip: Skip, own_names: set[str], *, keeps_relayed: bool
+    state: MeshState, skip: Skip, stored_origins: set[str], *, keeps_relayed: bool
 ) -> Stream | None:
     """Put a stored skip record, which replaces obsolete bundles, into the log. Return its stream; None if unusable."""
     try:
@@ -144,7 +170,7 @@ def _restore_skip(
     if stream is None or header.position > stream.position:
         return None
     if header.origin != state.device:
-        has_bundles = keeps_relayed or header.origin in own_names
+        has_bundles = keeps_relayed or header.origin in stored_origins
         if not has_bundles or _is_tag_refused(state, header, skip.head, b""):
             return None
     elif authenticator is not None and not authenticator.is_current(header):
@@ -182,9 +208,13 @@ def _add_to_log(
 
 
 def _restore_relayed(
-    state: MeshState, validator: BundleValidator, relayed: RelayedBundle, step_ms: int, now_ns: int
+    state: MeshState,
+    validator: BundleValidator,
+    relayed: RelayedBundle | ProgramBundle,
+    step_ms: int,
+    now_ns: int,
 ) -> Stream | None:
-    """Put a stored bundle of another device back into the log. Return its stream, or None if it is unusable."""
+    """Put a stored bundle of another origin back into the log. Return its stream, or None if it is unusable."""
     try:
         header = decode_header(relayed.head)
         messages = decode_body(header, relayed.body) if relayed.body else []
