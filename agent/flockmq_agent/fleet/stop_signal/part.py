@@ -154,7 +154,17 @@ class StopSignalPart(Part):
         meant = self._movers.intersection(
             motors.commands or (self._movers if len(self._movers) == 1 else [_AGENT])
         )
-        self._stopped = self._stopped | meant if motors.stopped else self._stopped - meant
+        if not meant:
+            logger.warning(
+                '%s: a report on %s names none of the commands; add "commands" with some of %s',
+                self._local_device.device,
+                MOTORS_TOPIC,
+                sorted(self._movers - {_AGENT}),
+            )
+        if motors.stopped:
+            self._stopped |= meant
+        else:
+            self._stopped -= meant or self._movers
         if not motors.commands:
             self._permit.awaits_joystick = motors.awaits_joystick
         self._publish()

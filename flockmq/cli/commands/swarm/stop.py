@@ -103,8 +103,8 @@ class Confirmations:
                 f"{each.value:g} on {printable(each.topic)}" for each in resources.commands
             )
             return (
-                f"it has the stop and publishes {values}, but not all of its motors are reported as stopped on "
-                f"{MOTORS_TOPIC}"
+                f"it has the stop and publishes {values}, but its controllers or its agent have not all reported on "
+                f"{MOTORS_TOPIC} that the motors have stopped"
             )
         return (
             "it has the stop, but its agent has not reported that the motors have stopped, so they may still be "

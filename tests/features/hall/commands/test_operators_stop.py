@@ -33,7 +33,7 @@ async def test_command_is_at_its_safest_value_and_not_at_its_fallback():
 
 
 @pytest.mark.virtual_time
-async def test_robot_with_two_commands_is_stopped_only_once_both_are_reported():
+async def test_robot_with_two_commands_is_stopped_only_once_both_are_reported(caplog):
     async def state_after(report):
         await robot.node.publish("local/flockmq/motors", {"stopped": True} | report)
         await asyncio.sleep(2)
@@ -47,6 +47,9 @@ async def test_robot_with_two_commands_is_stopped_only_once_both_are_reported():
         for report in {}, {"commands": ["speed"]}, {"commands": ["arm"]}:
             assert await state_after(report) == ["the robot is told to stop"]
         assert await state_after({"commands": ["r1/arm"]}) == ["the robot is stopped"]
+        assert "some of ['r1/arm', 'speed']" in caplog.text
+        assert await state_after({"stopped": False}) == ["the robot is told to stop"]
+        assert await state_after({"commands": ["speed", "r1/arm"]}) == ["the robot is stopped"]
         await order(robot, GO)
         await order(robot, STOP)
         assert await state_after({"commands": ["r1/arm"]}) == ["the robot is told to stop"]
