@@ -1,7 +1,8 @@
 # `make help` lists the targets.
 SUITS := -c 'import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 14))'
-# The system's Python is the one that devices have. It is also optimised; one built by pyenv takes a quarter longer.
-PYTHON ?= $(shell /usr/bin/python3 $(SUITS) 2>/dev/null && echo /usr/bin/python3 || echo python3)
+# The release in .python-version if it is installed, and otherwise the system's, as on a Raspberry Pi.
+CANDIDATES := python$(shell cat .python-version) /usr/bin/python3
+PYTHON ?= $(shell for each in $(CANDIDATES); do $$each $(SUITS) 2>/dev/null && echo $$each && exit; done; echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
@@ -16,7 +17,7 @@ CPUS := $(shell getconf _NPROCESSORS_ONLN)
 # More than two workers for each CPU, since tests often wait for processes and sockets.
 PARALLEL := -n $(shell expr 2 \* $(CPUS) + 1) --dist worksteal
 # Lints the page's JavaScript. npx fetches it once, into its own cache.
-BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.11
+BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.13
 HERE := not docker and not tflite_runtime
 BENCHMARKS := swarm team rovers pilot heal rules loop robot radio placement sites backbone mosquitto clients broker mqtt5 chain amqtt \
   tags durability memory cameras warehouse board shift infer models results together learn walkers lenses attacks writers \
@@ -40,7 +41,7 @@ help:
 	@echo "make test-slow run the slow tests"
 	@echo "make test-demos test the real-time demos, one at a time"
 	@echo "make test-all  run all of the tests above"
-	@echo "make test-long test the remaining seeds, rounds and test cases, Python 3.13, and third-party tools; run it before a release"
+	@echo "make test-long test the remaining seeds, rounds and test cases, Python 3.11, and third-party tools; run it before a release"
 	@echo "make coverage  write the line coverage of the quick tests to .coverage-report; no minimum is enforced"
 	@echo "make arm64     run a device on an emulated arm64 Debian; takes 90 seconds"
 	@echo "make sweep     simulate faults in meshes, devices, whole fleets and robots, with one seed after another, until Ctrl-C or SWEEP_SECONDS"
@@ -61,7 +62,7 @@ develop: $(DEVELOPED)
 
 define PREPARE_ENVIRONMENT
 	@$(PYTHON) $(SUITS) 2>/dev/null \
-	  || { echo "flockmq needs Python 3.11 to 3.14 with venv (Debian: python3-venv); call make PYTHON=python3.13, say"; exit 1; }
+	  || { echo "flockmq needs Python 3.11 to 3.14 with venv (Debian: python3-venv); call make PYTHON=python3.14, say"; exit 1; }
 	@echo "Installing into $(VENV); the first time this takes about a minute."
 	@# An environment keeps its Python, unless another one is named. Two in one folder would break it.
 	@{ $(BIN)/pip --version && { [ "$(origin PYTHON)" = file ] || [ "$$($(BIN)/python -VV)" = "$$($(PYTHON) -VV)" ]; }; } \
@@ -164,7 +165,7 @@ test-long: develop
 	$(BIN)/pytest $(PARALLEL) -m "long and not docker and not demo"
 	$(BIN)/pytest -m "long and (docker or demo)"
 	tools/check_upgrade.sh -q -m long
-	tools/check_newer_python.sh
+	tools/check_oldest_python.sh
 	tools/check_sklearn.sh -q
 	tools/check_pytorch.sh -q
 	tools/check_tritonclient.sh -q

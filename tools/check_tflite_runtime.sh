@@ -8,8 +8,8 @@ environment=.venv-tflite
 if ! [ -e "$environment/ready" ]; then
     "${PYTHON:-python3.11}" -m venv --clear --without-pip "$environment"
     .venv/bin/pip --python "$environment/bin/python" install --quiet --disable-pip-version-check \
-        tflite-runtime==2.14.0 numpy==1.26.4 msgspec==0.22.0 orjson==3.13.0 lz4==4.4.5 \
-        pytest==9.2.0 pytest-asyncio==1.5.0 pytest-timeout==2.4.0 pytest-xdist==3.8.0
+        tflite-runtime==2.14.0 numpy==1.26.4 msgspec==0.23.0 orjson==3.13.0 lz4==4.4.5 \
+        pytest==9.2.0 pytest-asyncio==1.5.0 pytest-timeout==2.4.0 pytest-xdist==3.9.0
     touch "$environment/ready"
 fi
 # --confcutdir: the conftest of all other tests needs what is not installed here.

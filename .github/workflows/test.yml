@@ -22,13 +22,13 @@ jobs:
       matrix:
         include:
           - { check: readme, python: "3.11" }
-          - { check: readme, python: "3.13" }
+          - { check: readme, python: "3.14" }
           - { check: test, python: "3.11" }
           - { check: test, python: "3.12" }
           - { check: test, python: "3.13" }
           - { check: test, python: "3.14" }
-          - { check: test-slow, python: "3.11" }
-          - { check: test-demos, python: "3.11" }
+          - { check: test-slow, python: "3.14" }
+          - { check: test-demos, python: "3.14" }
     steps:
       - uses: actions/checkout@v5
         with:
@@ -36,13 +36,16 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: .ci/run ${{ matrix.check }}
         env:
           PYTHON: python
       - run: make demo OPTIONS=--headless
         if: matrix.check == 'test-demos'
 
-  # Left out: the job above covers `newer-python`, GitHub itself checks the `workflow`, and `arm64` needs Debian.
+  # Left out: the job above covers `oldest-python`, GitHub itself checks the `workflow`, and `arm64` needs Debian.
   nightly:
     name: ${{ matrix.check }}
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

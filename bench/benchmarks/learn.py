@@ -198,7 +198,7 @@ def _accuracy(fleet: Fleet, lessons: Sequence[Means], own: Means | None) -> Accu
     right = {}
     for exercise, vectors in fleet.tests.items():
         nearest = [votes.nearest(each) for each in vectors]
-        right[exercise] = np.mean([each and each.label == exercise for each in nearest])
+        right[exercise] = np.mean([bool(each and each.label == exercise) for each in nearest])
     known = [share for exercise, share in right.items() if exercise in fleet.space.means]
     new = [share for exercise, share in right.items() if exercise not in fleet.space.means]
     return Accuracy(*(float(np.mean(shares)) for shares in ([*right.values()], known, new)))

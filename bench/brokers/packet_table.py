@@ -122,8 +122,7 @@ class Received:
         self._rest = data[rows * self._width :]
         if not rows:
             return b""
-        table = np.frombuffer(data, dtype=np.uint8, count=rows * self._width)
-        table = table.reshape(rows, self._width)
+        table = np.frombuffer(data, dtype=np.uint8, count=rows * self._width).reshape(rows, -1)
         if (table[:, 0] != 0x30 | self._qos << 1).any():
             raise BenchFailed("a broker sent something other than the messages of this load")
         numbers = np.ascontiguousarray(table[:, -PAYLOAD_BYTES : -PAYLOAD_BYTES + 4])

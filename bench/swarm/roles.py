@@ -78,7 +78,6 @@ class Agents(_Clients):
         topic = f"{self._prefix}/obstacle/rock-{self._rocks}"
         while len(self._far.messages):
             await anext(self._far.messages)
-        slowed_s: float
         began_s = time.monotonic()
         try:
             _, slowed_s = await asyncio.gather(
@@ -88,7 +87,7 @@ class Agents(_Clients):
         finally:
             await self._near.publish(f"{topic}/remove", qos=1)
         await self._until_speed(lambda speed: speed > SLOW_MPS, timeout_s)
-        return 1000 * (slowed_s - began_s)
+        return 1000 * (float(slowed_s) - began_s)
 
     async def _until_speed(self, fits: Callable[[float], bool], timeout_s: float) -> float:
         """Return the time at which a result with such a speed arrives."""

@@ -271,7 +271,7 @@ class InferenceClient:
                 raise NoModel("no model is loaded")
             is_mapped = model.is_single_tensor and stream is None
             pixels = self._pixels if pixels_for is None else pixels_for(model)
-            dtype = np.float32 if pixels is None else np.uint8
+            dtype: type[Any] = np.float32 if pixels is None else np.uint8
             into = self._mapped_input(pixels) if is_mapped else np.zeros(model.input.shape, dtype)
             filled = fill(into)
             if pixels is None and not is_finite(into):

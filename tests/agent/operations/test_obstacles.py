@@ -47,8 +47,8 @@ async def test_obstacle_is_reported_moved_and_removed():
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_obstacle_ends_with_its_newest_lifetime(restarts):
     async with swarm("a", "b") as fleet:
-        for obstacle, ttl_s in ("short", 2), ("long", 2), ("long", 600), ("cut", 600), ("cut", 2):
-            await fleet.device("a").report_obstacle(obstacle, "rock", 1, 1, ttl_s=ttl_s)
+        for name, ttl_s in ("short", 2), ("long", 2), ("long", 600), ("cut", 600), ("cut", 2):
+            await fleet.device("a").report_obstacle(name, "rock", 1, 1, ttl_s=ttl_s)
         if restarts:
             await fleet.restart("a")
         assert len(await places(fleet, "b")) == 3

@@ -41,7 +41,8 @@ def resized(picture: Array, size: tuple[int, int]) -> Array:
     if picture.shape[:2] == size:
         return picture
     rows, columns = (np.arange(size[axis]) * picture.shape[axis] // size[axis] for axis in (0, 1))
-    return picture[np.ix_(rows, columns)]
+    stretched: Array = picture[np.ix_(rows, columns)]
+    return stretched
 
 
 @lru_cache(maxsize=SCALINGS_MAX)

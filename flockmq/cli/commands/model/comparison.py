@@ -162,7 +162,8 @@ def json_values(arrays: Mapping[str, Array]) -> dict[str, Any]:
 def _shortest(array: Array) -> Array:
     """Convert floats through text. That is slow, but a picture has few distinct values."""
     values, positions = np.unique(array, return_inverse=True)
-    return values.astype(str).astype(float)[positions].reshape(array.shape)
+    shortest: Array = values.astype(str).astype(float)[positions].reshape(array.shape)
+    return shortest
 
 
 def _distance(one: ReplayedResult, other: ReplayedResult) -> float:

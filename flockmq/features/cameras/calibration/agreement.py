@@ -69,4 +69,6 @@ def _count(
 
 
 def _mean_fraction(matches: Array, possible: Array) -> float:
-    return float((matches / np.maximum(possible, 1)).sum() / max(np.count_nonzero(possible), 1))
+    return float(
+        (matches / np.maximum(possible, 1)).sum() / max(int(np.count_nonzero(possible)), 1)
+    )

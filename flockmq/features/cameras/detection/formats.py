@@ -227,7 +227,8 @@ def _best(centres: FloatArray, scores: FloatArray, size: tuple[int, int]) -> Flo
         scores: Shape (n, classes).
         size: The input's height and width.
     """
-    corners, kinds, best = _to_fractions(_corners(centres), size), scores.argmax(1), scores.max(1)
+    corners, best = _to_fractions(_corners(centres), size), scores.max(1)
+    kinds = scores.argmax(1).astype(np.float32)
     return _rows(corners, kinds, best)[suppress(corners, kinds, best)]
 
 
@@ -307,7 +308,8 @@ def _sigmoid(logits: FloatArray) -> FloatArray:
 def _of_queries(scores: FloatArray, centres: FloatArray, score_min: float) -> FloatArray:
     best = scores.max(axis=1)
     selected = best >= score_min
-    return _rows(_corners(centres[selected]), scores[selected].argmax(axis=1), best[selected])
+    kinds = scores[selected].argmax(axis=1).astype(np.float32)
+    return _rows(_corners(centres[selected]), kinds, best[selected])
 
 
 def _decode_dfine(outputs: Arrays, size: tuple[int, int], score_min: float) -> FloatArray:

@@ -60,7 +60,8 @@ class Camera(NamedTuple):
 
     def rays(self, points: Array) -> Array:
         """Return the directions that image points show, as x, y and up."""
-        return rays_of(self.lens, points) @ np.linalg.inv(self.axes).T
+        rays: Array = rays_of(self.lens, points) @ np.linalg.inv(self.axes).T
+        return rays
 
     def on_floor(self, points: Array) -> Array:
         """Return the places that image points show. Those above the horizon are kilometres away."""

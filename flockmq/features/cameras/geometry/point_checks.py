@@ -125,7 +125,7 @@ def _typo(pairs: Pairs, lens: Intrinsics | None, leniency: float) -> str:
     fits = {}
     for index in np.argsort(-residuals_m(points, camera))[:SUSPECTS_MAX]:
         others = np.delete(points, index, axis=0)
-        if _has_quadrilateral(others[:, 2:].tolist()):
+        if _has_quadrilateral([(x, y) for x, y in others[:, 2:].tolist()]):
             fits[index] = real_camera(others, lens)
     index = min(fits, key=lambda left_out: fits[left_out].cost)
     camera, rest = fits[index]

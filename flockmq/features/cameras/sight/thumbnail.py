@@ -104,7 +104,7 @@ class Thumbnail:
         examined = without_captions(self.shown)
         fine, total = _bends(self._grey, examined)
         coarse, _ = _bends(shrunk_to(self._grey, CELLS), np.floor(shrunk_to(examined, CELLS)))
-        sharpness = math.sqrt(max(fine.sum(), 0) / max(coarse.sum(), DETAIL_MIN))
+        sharpness = math.sqrt(max(float(fine.sum()), 0) / max(float(coarse.sum()), DETAIL_MIN))
         usual, has_detail = levels[levels.size // 2], fine - CHANCE * total >= DETAIL_MIN**2
         if (
             levels[-1 - outliers] - levels[outliers] < CONTRAST_MIN
@@ -118,7 +118,8 @@ class Thumbnail:
     def edges(self) -> Grid:
         """Return the direction of the edge in each cell, shape (2, *CELLS); shorter than 1 where it is faint."""
         slopes = np.array(np.gradient(shrunk_to(self._grey, CELLS)))
-        edges: Grid = slopes / (np.hypot(*slopes) + EDGE_CONTRAST / 2 * max(self._levels.mean(), 1))
+        brightness = max(float(self._levels.mean()), 1)
+        edges: Grid = slopes / (np.hypot(*slopes) + EDGE_CONTRAST / 2 * brightness)
         return edges
 
     def colours(self) -> Grid:

@@ -32,8 +32,8 @@ class Authority:
         """Return the paths of a new certificate and its key; `hosts` are names and addresses."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-        names = x509.SubjectAlternativeName([_general(host) for host in hosts])
-        pem = self._sign(subject, key, [names] if hosts else [], lasts)
+        names = [_general(host) for host in hosts]
+        pem = self._sign(subject, key, [x509.SubjectAlternativeName(names)] if hosts else [], lasts)
         private = key.private_bytes(
             serialization.Encoding.PEM,
             serialization.PrivateFormat.PKCS8,

@@ -109,7 +109,7 @@ async def test_caption_comes_and_goes_with_its_retained_value(tmp_path):
     [
         (b"Hi", "malformed"),
         (b"{}", "`text`"),
-        (b'{"text": "\xff"}', "utf-8"),
+        (b'{"text": "\xff"}', "UTF-8"),
         (b" " * 2000, "1024 bytes"),
     ],
 )

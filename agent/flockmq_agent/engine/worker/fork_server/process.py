@@ -164,7 +164,8 @@ class ForkServerProcess:
         """
         self._number = (self._number + 1) % 2**32
         packet = WorkerMessage(Verb.FORK, self._number, 0, settings.pack()).pack()
-        number, forked = self._number, self._loop.create_future()
+        number = self._number
+        forked: asyncio.Future[ForkedProcess] = self._loop.create_future()
         self._requests[number] = forked
         try:
             socket.send_fds(self._device, [packet], descriptors)
