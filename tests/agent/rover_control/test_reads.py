@@ -17,8 +17,13 @@ async def start(control, sensor):
     earlier = control._reads
     task = asyncio.create_task(control.read(sensor))
     await until(lambda: task.done() or {*control._reads} - {*earlier}, "the read's arrival")
-    with control._reads_change:  # by now it has decided whether to wait
-        return task
+    await until(lambda: have_decided(control), "the start of all reads that need not wait")
+    return task
+
+
+def have_decided(control):
+    with control._reads_change:
+        return all(read.is_running or control._must_wait(read) for read in control._reads)
 
 
 def running(control):
