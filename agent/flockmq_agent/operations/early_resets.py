@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.limits import CONTRIBUTIONS_MAX
 from flockmq_agent.world.kinds.counters import newest_setter
-from flockmq_broker.api.node import MS, wall_ms_of
+from flockmq_broker.api.node import MS, predates_boot, wall_ms_of
 from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
@@ -36,6 +36,8 @@ class EarlyResets:
         if clock and self._node.clock_state.may_lag:
             age_ms = wall_ms_of(self._node.clock()) - wall_ms_of(clock)
             written_ns = time.monotonic_ns() - age_ms * MS
+            if age_ms > 0 and predates_boot(written_ns // MS):
+                written_ns = None
         store_newest(self._written_ns, counter, written_ns, CONTRIBUTIONS_MAX)
 
     def redated(self, counter: str, contributions: Mapping[str, Contribution]) -> Reset | None:

@@ -27,6 +27,11 @@ def is_step(change_ms: int) -> bool:
     return change_ms > CLOCK_STEP_MS
 
 
+def predates_boot(written_ms: int) -> bool:
+    """Return whether a write with this monotonic date is from an earlier boot. No device runs so soon after a boot."""
+    return not is_step(written_ms)
+
+
 def is_large_step(change_ms: int) -> bool:
     """Return whether a forward step also exceeds LARGE_STEP_MS."""
     return change_ms > LARGE_STEP_MS
