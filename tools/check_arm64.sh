@@ -32,7 +32,8 @@ fetch_flockmq() {  # with its dependencies, into $root/opt/flockmq
 print("%d.%d" % sys.version_info[:2], os.confstr("CS_GNU_LIBC_VERSION").split(".")[-1])')
   for ((; glibc > 17; glibc--)); do platforms+=(--platform "manylinux_2_${glibc}_aarch64"); done
   .venv/bin/pip wheel -qq --disable-pip-version-check --no-deps -w "$scratch" .
-  .venv/bin/pip install -qq --disable-pip-version-check --no-compile --python-version "$version" --only-binary :all: \
+  # pip evaluates the markers of constraints.txt for the Python that it runs on.
+  .venv/bin/pip --python "$PYTHON" install -qq --disable-pip-version-check --no-compile --only-binary :all: \
     "${platforms[@]}" -c constraints.txt --target "$root/opt/flockmq" "$scratch"/flockmq-*.whl
   # The emulator would take minutes. The packages' own tests are never imported.
   "$PYTHON" -m compileall -q -j 0 -x '/tests?/' "$root/opt/flockmq" "$root/usr/lib/python$version" >/dev/null || true

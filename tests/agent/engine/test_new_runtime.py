@@ -26,7 +26,7 @@ DEVICE = 'device = "pi"\n[model]\nname = "m"\nunsigned = true\ninputs.x = ["coun
 def follow_recipe(machine):
     code = machine.folder / "code"
     shutil.copytree(Path(flockmq_agent.__file__).parent, code / "flockmq_agent")
-    engine = code / "flockmq_agent" / "inference" / "engine"
+    engine = code / "flockmq_agent" / "engine"
     shutil.copy(Path(__file__).with_name("toy_runtime.py"), engine / "runtimes" / "toy.py")
     (row,) = blocks("CONTRIBUTING.md", "Add a runtime")
     edit(engine / "model_kinds.py", "    EDGETPU = ", f"    {row.text}    EDGETPU = ")
@@ -49,7 +49,7 @@ def test_new_runtime_is_packed_rolled_out_run_and_shown_and_falls_back_to_the_cp
             wait_for(
                 machine, "flockmq sub -C 1 flock/v1/home/inference/pi/m", '"scores":[[8.0,0.0]]'
             )
-            assert f"inference: {runtime}" in machine.shell("flockmq status || true")
+            wait_for(machine, "flockmq status || true", f"inference: {runtime}")
 
         with running_on(machine, "flockmq run"):
             machine.shell("flockmq model publish m-1 --wait-for 1")

@@ -1,5 +1,6 @@
 """A new version cannot silence the rules, commands and inputs that read its results."""
 
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -143,6 +144,10 @@ async def test_other_device_reports_what_a_version_lacks_and_publish_prints_it(
     ):
         assert "warning" not in await workbench.upload(first, pi, "--wait-for 1")
         await until(lambda: "gateway" in pi.device.world.snapshot().resources, "the gateway")
+        await until(
+            lambda: "gateway" in pi.device.world.snapshot().alive(time.monotonic_ns()),
+            "its heartbeat",
+        )
         problem = f"{who} reads classes.leak, which model m does not give in version 2"
         assert f"warning: gateway: {problem}" in await workbench.upload(second, pi, "--wait-for 1")
         assert reader_problems(gateway) == [f"{problem}"]

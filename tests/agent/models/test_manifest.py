@@ -117,7 +117,7 @@ def test_model_with_several_tensors_is_described():
         ("0.2.0", "agent.models.package.manifest"),
         ("0.3.0", "agent.models.package.manifest"),
         ("0.4.0", "agent.models.package.manifest"),
-        ("0.5.0", "flockmq_agent.models.manifest"),
+        ("0.5.0", "flockmq_agent.inference.models.manifest"),
     ],
 )
 def test_releases_read_a_rollback_with_cases(release, module, tmp_path):

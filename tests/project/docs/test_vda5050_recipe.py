@@ -76,9 +76,7 @@ async def test_vehicle_has_a_pose_while_it_is_localised_on_this_floor_and_connec
 async def resume_and_order(device):
     """Resume the vehicle as an operator would, and send it down the hall."""
     action = {"actionType": "stopPause", "actionId": "operator", "blockingType": "HARD"}
-    await device.publish(
-        f"{TOPIC}/instantActions", json.dumps(HEADER | {"instantActions": [action]})
-    )
+    await device.publish(f"{TOPIC}/instantActions", json.dumps(HEADER | {"actions": [action]}))
     step = {"released": True, "actions": []}
     nodes = [
         step
@@ -93,7 +91,7 @@ async def resume_and_order(device):
 @needs_vehicle
 @pytest.mark.slow
 async def test_vehicle_is_paused_for_a_person_until_a_camera_sees_the_way_free():
-    settings = recipe(VEHICLE).replace('"actions"', '"instantActions"')
+    settings = recipe(VEHICLE)
     ahead_m, works = [], asyncio.Event()
 
     async def camera(device):

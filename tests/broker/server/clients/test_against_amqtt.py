@@ -1,5 +1,5 @@
 """Defects of amqtt's broker that the embedded broker does not have: each scenario passes here and fails on the pinned
-amqtt release.
+amqtt release, unless it is in FIXED_UPSTREAM.
 
 If a scenario passes on stock amqtt, upstream has fixed the defect, and the reason in our module can be reviewed.
 """
@@ -156,6 +156,7 @@ SCENARIOS = [
     connect_in_time,
     size_bounded,
 ]
+FIXED_UPSTREAM = {unacknowledged_again, keep_alive}
 
 Scenario = Callable[[FakeNode], Awaitable[None]]
 
@@ -184,7 +185,11 @@ async def test_embedded_broker_passes(scenario: Scenario) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
+@pytest.mark.parametrize(
+    "scenario",
+    [each for each in SCENARIOS if each not in FIXED_UPSTREAM],
+    ids=lambda scenario: scenario.__name__,
+)
 @pytest.mark.filterwarnings(
     "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"
 )

@@ -41,7 +41,7 @@ pytestmark = [
 @contextlib.contextmanager
 def running(folder, *demo):
     """Run a demo, and return the address of its page."""
-    command = [sys.executable, "-m", "flockmq.cli", "demo", *demo]
+    command = [sys.executable, "-m", "flockmq", "demo", *demo]
     if not os.environ.get("README_PICTURE"):  # the picture shows the README's port
         command.append(f"--port={free_ports(2 * HTTP_PORT_OFFSET, beside=TLS_PORT_OFFSET)}")
     with started(command, env={**os.environ, "TMPDIR": str(folder)}, **OWN_CPU_SHARE) as process:

@@ -20,7 +20,7 @@ class Vehicle extends AgvController {
 
   subscribe(topic, handler) {
     return super.subscribe(topic, (...given) => {
-      if (given[0].instantActions?.[0].actionType === "startPause" && faults.lose > 0) faults.lose -= 1;
+      if (given[0].actions?.[0].actionType === "startPause" && faults.lose > 0) faults.lose -= 1;
       else handler(...given);
     });
   }
