@@ -10,7 +10,7 @@ trap 'rm -rf "$scratch"' EXIT
 make -s develop PYTHON="$system" VENV="$scratch/venv" >/dev/null
 python=$scratch/venv/bin/python
 "$python" -m pip install --quiet --disable-pip-version-check --no-deps --no-compile --only-binary :all: \
-    "opencv-python-headless==$oldest.*" numpy==1.26.4
+    "opencv-python-headless==$oldest.*" numpy==1.26.4 "ml-dtypes<0.7"  # later ones need numpy 2
 # Tests would be skipped if OpenCV could not be loaded.
 "$python" -c "import cv2; assert cv2.__version__.startswith('$oldest'), cv2.__version__"
 "$python" -m pytest -p no:cacheprovider -m "not slow and not long" "$@" tests/features/cameras
