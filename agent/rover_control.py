@@ -51,6 +51,10 @@ UNANSWERED: Final = (
     "its device has not said yet whether it may move; if this lasts, the device's config file lacks the line "
     'swarm = "FOLDER"'
 )
+UNCONNECTED: Final[dict[str, object]] = {
+    "unknown": "the agent is not connected to its device, or has not called `await control.obey(mqtt)` since"
+}
+"""Takes the place of the device's reasons while the agent cannot hear them."""
 UNDECLARED: Final = (
     "the agent calls `control.steer`, but has not declared a joystick, so the model could drive before the hand-over; "
     "add the line `control.steer(0)` before `control.run`, with the arguments for `drive` that stop your rover, "
@@ -87,6 +91,7 @@ class _Read:
 class Control:
     """Sends the newest command to the motors, and stops them if the next command or a sensor read is overdue.
 
+    The rover moves only while the agent is connected to its device, and has called `obey` on that connection.
     If the agent has a joystick, `drive` is ignored until `steer(None)` hands over. This applies each time the agent
     starts or reconnects. A `stick` method of the rover declares a joystick, and so does a call of `steer` before `run`.
 
@@ -99,12 +104,13 @@ class Control:
         self.rover, self._timeout_s = rover, timeout_s
         self._ends: list[BaseException | None] = []
         """The errors that make the agent exit, and None for a signal."""
-        self._command, self._has_news = _Command(), threading.Event()
+        self._command, self._has_news = _Command(is_withdrawn=True), threading.Event()
         self._has_started = False
         self._has_joystick = inspect.getattr_static(rover, "stick", None) is not None
         self._awaits_joystick, self._is_steered = self._has_joystick, False
         self._warnings: set[str] = set()
-        self._stop_reasons: dict[str, object] = {}
+        self._stop_reasons = UNCONNECTED
+        self._is_connected: Callable[[], bool] = lambda: False
         self._send_report: Callable[[str], None] = lambda _: None
         self._reported: tuple[object, bool] = None, False
         """The reasons that were answered last, and whether the joystick was awaited then."""
@@ -185,15 +191,19 @@ class Control:
 
         def send_report(report: str) -> None:
             with contextlib.suppress(RuntimeError):  # the connection's event loop has ended
-                loop.call_soon_threadsafe(mqtt._client.publish, MOTORS_TOPIC, report)  # noqa: SLF001 - aiomqtt's needs a task
+                loop.call_soon_threadsafe(paho.publish, MOTORS_TOPIC, report)
 
+        self._set_stop_reasons(UNCONNECTED)  # those of the last connection are outdated
+        paho = mqtt._client  # noqa: SLF001 - aiomqtt has no callbacks or connection state of its own
+        connection = paho.socket()  # a client that reconnects gets another
+        self._is_connected = lambda: paho.socket() is connection
         loop, self._send_report = asyncio.get_running_loop(), send_report
         self._warnings.clear()
         if self._has_joystick:
             self._awaits_joystick = True
             self.stop()
         has_answered = asyncio.Event()
-        mqtt._client.message_callback_add(STOP_TOPIC, on_message)  # noqa: SLF001 - aiomqtt has no callbacks of its own
+        paho.message_callback_add(STOP_TOPIC, on_message)
         await mqtt.subscribe(STOP_TOPIC)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(ANSWER_S):
@@ -241,6 +251,7 @@ class Control:
     def run(self, agent: Callable[..., None], *arguments: object) -> None:
         """Run the agent until it returns, a signal arrives or any thread fails. Then stop the motors."""
         self._has_started = True
+        self.stop()  # an earlier `steer` has only declared the joystick
         threading.excepthook = lambda failure: self._ends.append(failure.exc_value)
         has_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
         for number in SIGNALS + ([] if has_nohup else [signal.SIGHUP]):
@@ -276,8 +287,10 @@ class Control:
                     self._has_news.clear()
                 self._checked_at_s = time.monotonic()
                 too_old_s = self._checked_at_s + CHECK_S - self._timeout_s  # by the next check
-                command, device_reasons = self._command, self._stop_reasons
-                reason = _why_blocked(command, device_reasons)
+                command = self._command
+                device_reasons = self._stop_reasons if self._is_connected() else UNCONNECTED
+                is_idle = command.is_withdrawn and device_reasons is UNCONNECTED
+                reason = "" if is_idle else _why_blocked(command, device_reasons)
                 if self._oldest_read_s() < too_old_s:
                     reason = "a sensor read is hanging"
                 if (
@@ -300,7 +313,8 @@ class Control:
                     self.rover.drive(*command.values)
                     is_moving = True
                 told_reason = reason
-                self._report(device_reasons)
+                if device_reasons is not UNCONNECTED:
+                    self._report(device_reasons)
         finally:
             self.rover.stop()
 

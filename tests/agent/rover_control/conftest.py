@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 import rover_control
-from tests.agent.rover_control.rig import Motors, Rover
+from tests.agent.rover_control.rig import Motors, Rover, connect
 
 
 @pytest.fixture
@@ -32,4 +32,5 @@ def motors(rover, clock):
 
 @pytest.fixture
 def control(motors):
+    connect(motors.control)
     return motors.control

@@ -4,6 +4,7 @@ import asyncio
 import json
 import queue
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 from rover_control import Control
@@ -76,12 +77,21 @@ class Motors(threading.Event):
         return self.control.rover.commands
 
 
+def connect(control):
+    """Let a control obey a device that has no reason to stop, on an event loop that then ends."""
+    with ThreadPoolExecutor() as pool:
+        pool.submit(asyncio.run, control.obey(Client(b"{}"))).result()
+
+
 class Client:
     """The parts of an `aiomqtt.Client` that `obey` uses."""
 
     def __init__(self, retained):
         self._client, self._retained = self, retained
-        self._reports = []
+        self._reports, self.connection = [], object()
+
+    def socket(self):
+        return self.connection
 
     def publish(self, _topic, payload):
         self._reports.append(json.loads(payload))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.agent.rover_control.rig import TIMEOUT_S, Client, Motors, Rover
+from tests.agent.rover_control.rig import TIMEOUT_S, Client, Motors, Rover, connect
 
 
 def test_stick_overrules_the_model_until_it_hands_over(control, motors, capsys):
@@ -53,9 +53,9 @@ async def test_joystick_hands_over_again_after_each_connect(control, motors, clo
 
 
 async def test_agent_without_a_joystick_drives_at_once_after_each_connect(control, motors, capsys):
-    for _ in range(2):
+    for commands in [], ["stop"]:
         await control.obey(Client(b"{}"))
-        assert motors.turn() == []
+        assert motors.turn() == commands
         control.drive(1)
         assert motors.turn() == [(1,)]
     assert capsys.readouterr().out == ""
@@ -91,6 +91,7 @@ class CarWithoutGamepad(Rover):
 )
 def test_stick_method_declares_a_joystick(make_rover, has_joystick):
     motors = Motors(make_rover())
+    connect(motors.control)
     motors.control.drive(1)
     assert motors.turn() == ([] if has_joystick else [(1,)])
     motors.exit()

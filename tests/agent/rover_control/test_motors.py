@@ -189,6 +189,41 @@ async def test_rover_stays_stopped_until_a_slow_device_has_answered(control, mot
     assert motors.turn() == [(2,)]
 
 
+@pytest.mark.parametrize("method", ["drive", "steer"])
+async def test_rover_does_not_move_before_its_agent_obeys(motors, capsys, method):
+    control = motors.control
+    assert (motors.turn(), capsys.readouterr().out) == ([], "")
+    for commands in ["stop"], []:
+        getattr(control, method)(1)
+        assert motors.turn() == commands
+    assert capsys.readouterr().out.count("`await control.obey(mqtt)`") == 1
+    getattr(control, method)(2)
+    await control.obey(Client(b"{}"))
+    assert motors.turn() == []
+    getattr(control, method)(3)
+    assert motors.turn() == [(3,)]
+
+
+@pytest.mark.parametrize("method", ["drive", "steer"])
+@pytest.mark.parametrize("connection", [None, "a new one"])
+async def test_lost_connection_stops_the_rover_until_an_answer(control, motors, method, connection):
+    await control.obey(lost := Client(b"{}"))
+    getattr(control, method)(1)
+    assert motors.turn() == [(1,)]
+    lost.connection = connection
+    assert motors.turn() == ["stop"]
+    obeying = asyncio.create_task(control.obey(mqtt := Client(None)))
+    await asyncio.sleep(0)
+    getattr(control, method)(2)
+    assert set(motors.turn()) <= {"stop"}
+    assert await mqtt.reports() == []
+    mqtt.receive(b"{}")
+    await obeying
+    assert motors.turn() == []
+    getattr(control, method)(3)
+    assert motors.turn() == [(3,)]
+
+
 async def test_joystick_works_while_a_booted_rover_waits_for_its_fleet(control, motors):
     await control.obey(Client(b'{"start": "it does not know yet"}'))
     control.drive(1)

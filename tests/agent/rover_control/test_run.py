@@ -13,6 +13,7 @@ import pytest
 import rover_control
 from flockmq.testing import until
 from rover_control import Control
+from tests.agent.rover_control.rig import connect
 from tests.support.waiting import DEADLINE_S
 
 
@@ -39,7 +40,8 @@ def process(monkeypatch):
 
 @pytest.fixture
 def control(rover, process):
-    return Control(rover, 3600)
+    connect(control := Control(rover, 3600))
+    return control
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ import shutil
 import pytest
 from packaging.requirements import Requirement
 
-from flockmq.cli.apps.swarm.folder import control_warning
 from flockmq.cli.board.installer_steps import check, opencv_requirement
 from tests.support.paths import ROOT
 from tests.support.program import device_toml
@@ -71,17 +70,3 @@ def test_check_warns_of_a_folders_own_rover_control(swarm, capsys):
             (swarm / "rover_control.py").touch()
         check(str(swarm), "/installed")
         assert ("its own rover_control.py" in capsys.readouterr().err) == has_copy
-
-
-@pytest.mark.parametrize(
-    ("agent", "is_named"),
-    [
-        ("from rover_control import Control", True),
-        ((ROOT / "deploy/swarm/agent.py").read_text(), False),
-        ("import aiomqtt", False),
-    ],
-    ids=["of 0.13.0", "of a new folder", "without Control"],
-)
-def test_agent_that_does_not_listen_for_stops_is_named(swarm, agent, is_named):
-    (swarm / "agent.py").write_text(agent)
-    assert ("await control.obey(mqtt)" in control_warning(swarm)) == is_named

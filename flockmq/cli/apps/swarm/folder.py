@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import glob
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -94,14 +93,6 @@ def control_warning(folder: Path) -> str:
             "the folder has its own rover_control.py, which gets no fixes; "
             "delete it, and if you use Compose, copy docker-compose.yml from a new swarm folder"
         )
-    with suppress(OSError):  # whoever runs the agent names an unreadable file
-        code = b"".join(file.read_bytes() for file in folder.glob("*.py"))
-        if b"rover_control" in code and b".obey(" not in code:
-            return (
-                "the agent does not listen for stops, so after a stop or a camera failure the rover keeps moving "
-                "until its inference results time out; "
-                "call `await control.obey(mqtt)` in agent.py each time it connects"
-            )
     return ""
 
 
