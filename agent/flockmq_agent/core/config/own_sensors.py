@@ -53,6 +53,7 @@ def own_sensors(config: Config, age_max_ms: int) -> OwnSensors:
             for name in (*placed, *tables)
         },
         frame=config.floor.frame if config.floor else None,
+        awaits_pose=bool(config.floor and config.floor.pose_reading),
     )
 
 

@@ -18,7 +18,6 @@ from flockmq_agent.models.rollout.input_fit import (
     WRONG_SHAPE,
     InputFit,
 )
-from flockmq_agent.world.floor.ground import EVERYWHERE, Need
 from flockmq_broker.api.runtime import reason_of
 
 if TYPE_CHECKING:
@@ -62,10 +61,9 @@ class UserFeatures(InputAdapter):
         return topic.startswith("flock/")
 
     def deadlines(self, own: OwnSources, now_ns: int) -> Iterator[Deadline]:
-        """Yield the deadlines of all sensors of this device, since a user's features may read anything."""
-        yield from own.of_observers([Need("", EVERYWHERE, frozenset())], now_ns)
+        """Yield the deadlines of all sources of this device, since a user's features may read anything."""
         yield from own.of_paths(self.paths, now_ns)
-        yield from own.of_all_sensors(now_ns)
+        yield from own.of_all(now_ns)
 
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the features, and trigger the model unless they ignore it."""

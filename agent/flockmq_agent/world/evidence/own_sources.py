@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from flockmq_agent.contract.text.names import UNNAMED, as_id
 from flockmq_agent.world.evidence.deadline import Deadline
 from flockmq_agent.world.evidence.required_sources import flaw_of_scan
-from flockmq_agent.world.floor.ground import Sector
+from flockmq_agent.world.floor.ground import EVERYWHERE, Need, Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.values.floor_values import NO_POSE
 from flockmq_agent.world.views.view import complete_ns
@@ -21,7 +21,6 @@ from flockmq_agent.world.views.view import complete_ns
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-    from flockmq_agent.world.floor.ground import Need
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.values.paths import ValuePath
 
@@ -48,6 +47,8 @@ class OwnSensors(NamedTuple):
     """The kinds that each observer detects; empty for all."""
     frame: str | None
     """That of the device's `[floor]`, if it has one."""
+    awaits_pose: bool
+    """Whether that table takes the pose from a reading."""
 
     def owner_of(self, reading: str) -> str:
         """Return the name of the sensor that publishes a reading; empty if a program does."""
@@ -192,14 +193,22 @@ class OwnSources:
         if own and any(isinstance(need.where, Sector) for need in needs):
             yield Deadline(own.expires_ns, own.problem or NO_POSE)
 
-    def of_all_sensors(self, now_ns: int) -> Iterator[Deadline]:
-        """Yield the deadline of each reading of a configured sensor. Only a camera's count comes with each frame."""
+    def of_all(self, now_ns: int) -> Iterator[Deadline]:
+        """Yield the deadlines of all observers, cameras and readings of this device, and of its pose."""
         sensors, device = self._sensors, self._world.device
+        everything = [Need("", EVERYWHERE, frozenset())]
+        yield from self.of_observers(everything, now_ns)
+        if sensors.awaits_pose and self._world.floor_state.own_pose is None:
+            yield Deadline.missing(NO_POSE)
+        yield from self.of_pose(everything)
         for name in sensors.cameras:
             if state := self._blind_cameras.get(name):
                 yield Deadline.missing(f"the camera {device}/{name} is {state}")
         for (publisher, name), reading in self._world.snapshot().all_readings.items():
-            owner = sensors.owner_of(name) if publisher == device else ""
-            if owner and (owner == name or owner not in sensors.cameras):
+            if publisher != device:
+                continue
+            owner = sensors.owner_of(name)
+            # Of a camera's readings, only the count comes with each frame.
+            if owner == name or owner not in sensors.cameras:
                 what = f"the reading {device}/{name}"
                 yield self.of_source(name, what, complete_ns(reading) or -math.inf, now_ns)

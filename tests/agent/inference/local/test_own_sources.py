@@ -165,6 +165,33 @@ async def test_python_features_require_every_configured_sensor():
         assert await rig.observe(2) == []
 
 
+@pytest.mark.parametrize("limits_ms", [None, {"sonar": 5_000}])
+async def test_python_features_require_the_readings_of_programs(limits_ms):
+    async with Rig(Features(), model((1, 2)), sensors(limits_ms)) as rig:
+        send(rig, rig.reading(1, name="sonar"))
+        assert await rig.observe(1) == [1]
+        await asyncio.sleep(2)
+        assert await rig.observe(2) == ([2] if limits_ms else [])
+        assert limits_ms or "write sensor_age_max_ms.sonar = 5000" in why_stopped(rig)
+        send(rig, rig.reading(1, name="sonar"))
+        assert await rig.observe(3) == [3]
+
+
+@pytest.mark.parametrize("problem", ["", "the pose is not valid"])
+async def test_python_features_require_the_pose_from_the_start(problem):
+    floor = {"frame": "hall", "pose": "pose"}
+    async with Rig(Features(), model((1, 2)), sensors(floor=floor)) as rig:
+        assert await rig.observe(1) == []
+        locate(rig)
+        assert await rig.observe(2) == [2]
+        locate(rig, problem)
+        await asyncio.sleep(0 if problem else 2)
+        assert await rig.observe(3) == []
+        assert (problem or "no current pose") in why_stopped(rig)
+        locate(rig)
+        assert await rig.observe(4) == [4]
+
+
 def test_limit_that_is_longer_than_the_life_of_inputs_is_refused():
     with pytest.raises(ConfigError, match="add state_age_max_ms = 60000"):
         sensors({"bumper": 60_000})
