@@ -10,7 +10,7 @@ from msgspec import Meta
 from flockmq.features.cameras.geometry.point_checks import calibration_flaw, fatal_flaw
 from flockmq.features.cameras.geometry.polygons import image_flaw_of
 from flockmq_agent.contract.errors import SensorError
-from flockmq_agent.contract.limits import FROZEN_MS_MAX
+from flockmq_agent.contract.limits import FROZEN_MS, FROZEN_MS_MAX
 from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.config.tables.camera_keys import CameraKeys, FramesPerS, Points, Side
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
@@ -117,10 +117,10 @@ class Options(CameraKeys, frozen=True):
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 1_000
     """Maximum age of a frame when the model becomes free; older frames are skipped."""
     frozen_ms: Annotated[int, Meta(ge=100, le=FROZEN_MS_MAX)] | None = None
-    """How long a camera may repeat the same frame before it counts as frozen; default: 1,400, or 20,000 for a video
-    with timestamps, except on a robot. An encoder may repeat a still scene until its next key frame, so set a robot's
-    camera to send one every second. A higher value also lets the camera send nothing for that long. A clock in the
-    image hides a frozen scene unless you mask it."""
+    """How long a camera may repeat the same frame before it counts as frozen; default: 1,400. An encoder may repeat
+    a still scene until its next key frame, so a video with timestamps gets 20,000, unless the camera is calibrated or
+    on a robot. Set such a camera to send a key frame every second. A higher value also lets the camera send nothing for
+    that long. A clock in the image hides a frozen scene unless you mask it."""
     view_checked: Annotated[str, Meta(max_length=64)] = ""
     """Any text, such as a date. Change it to confirm that the calibration still fits the camera's current view."""
     approaches: Annotated[
@@ -172,6 +172,11 @@ class Options(CameraKeys, frozen=True):
     def is_placed(self) -> bool:
         """Whether the camera can put its objects on the map."""
         return bool(self.floor or self.height_m)
+
+    @property
+    def repeat_max_ms(self) -> int | None:
+        """`frozen_ms`, which on a floor has the same default for every stream, since robots rely on what it sees."""
+        return self.frozen_ms or (FROZEN_MS if self.is_placed else None)
 
     @property
     def rest_ns(self) -> int:

@@ -274,7 +274,7 @@ class CameraSensor:
     def _configure_blindness(self, options: Options) -> None:
         self._blindness.configure(
             deadline_ms=options.deadline_ms,
-            frozen_ms=options.frozen_ms,
+            frozen_ms=options.repeat_max_ms,
             masks=options.masks,
             patience_ms=allowed_pause_ms(options.frozen_ms),  # it may send nothing for a still room
         )

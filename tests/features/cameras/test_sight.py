@@ -186,9 +186,11 @@ def test_repeated_picture_is_frozen_within_two_seconds_unless_it_is_recorded(cam
     assert camera.sees(HALL, noise=np.uint8, is_live=False) is None
 
 
-@pytest.mark.parametrize(("frozen_ms", "frames"), [(None, 20), (3_000, 3)])
-def test_video_may_pause_until_its_next_key_frame(frozen_ms, frames):
-    camera = Camera(None, replace(OPTIONS, frozen_ms=frozen_ms))
+@pytest.mark.parametrize(
+    ("keys", "frames"), [({}, 2), ({"frozen_ms": 3_000}, 3), ({"floor": (), "height_m": None}, 20)]
+)
+def test_video_may_pause_until_its_next_key_frame_unless_it_watches_ground(keys, frames):
+    camera = Camera(None, replace(OPTIONS, **keys))
     stream = {"gap_s": 1, "noise": np.uint8, "is_stamped": True}
     assert (camera.sees(HALL, frames, **stream), camera.check.is_old) == (None, False)
     assert camera.sees(HALL, 1, **stream) == "frozen"

@@ -116,7 +116,7 @@ class SightCheck:
             self._picture_fault = thumbnail.fault() or self._compare(thumbnail, boxes, now_ns)
             self._sample, self._checked_ns = sample, now_ns
         options = self._options
-        of_stream = stream_fault(frame, options.frozen_ms, options.deadline_ms)
+        of_stream = stream_fault(frame, options.repeat_max_ms, options.deadline_ms)
         is_repeated = frame.pause_ms >= FROZEN_MS and not frame.is_stamped
         self.is_old = options.is_placed and is_repeated and of_stream is not FROZEN
         if fault := self._picture_fault or of_stream:
