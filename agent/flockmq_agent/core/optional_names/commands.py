@@ -148,10 +148,10 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     that device, in this frame. `"{device}/lidar"` needs that observer, or else a reading of that name. Heartbeats do
     not count, nor does a reading with a failed measurement, such as NaN, in any field. For fixed cameras in a
     warehouse, use `watched`."""
-    watched: WatchedConfig | None = None
-    """The ground that recent scans must cover, by whichever observers, for a result to be used. Without it, a
-    result is as old as the covered ground within the range of its inputs, and ground that nobody has ever covered
-    slows no robot."""
+    watched: WatchedConfig | Literal[False] | None = None
+    """The ground that recent scans must cover, by whichever observers, for a result to be used. A robot whose curve
+    or model reads the objects around it must have this key, unless the model takes a grid. With false, a result is as
+    old as the covered ground within the range of its inputs, and ground that nobody has ever covered does not count."""
     safe: Literal["low", "high", "zero", False] | None = None
     """The direction in which values are safer. With it, losing knowledge never moves the value the other way. The
     safest value is `min` for `low` (a speed limit), `max` for `high` (a brake), and 0 for `zero` (a velocity with a
@@ -209,16 +209,6 @@ class ModelCommandConfig(ConfigTable, frozen=True):
 def fill_payload(template: str, counter: int, timestamp: str) -> str:
     """Return a payload of `[command.pause]` with its placeholders filled."""
     return template.replace("{counter}", str(counter)).replace("{timestamp}", timestamp)
-
-
-def unsafe_fallback(command: ModelCommandConfig) -> str:
-    """Return why a failure could make a command's machine faster than it was, and the remedy; empty if it cannot."""
-    if command.safe is not None or command.fallback == 0:
-        return ""
-    return (
-        f"a failure would set {command.fallback:g}, even for a robot that has stopped for somebody; "
-        'add safe = "zero" for a speed, or safe = false if the fallback is always safe, as for a fan'
-    )
 
 
 def curve_warning(command: ModelCommandConfig) -> str:
@@ -395,7 +385,7 @@ def _safety_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> 
     is_below = low is not None and fallback < (min(low, 0) if safe == "zero" else low)
     if (is_above and safe in {"low", "zero"}) or (is_below and safe in {"high", "zero"}):
         yield f"fallback is {fallback:g}, which is less safe than any result; choose it between min and max"
-    if command.watched is None:
+    if not command.watched:
         return
     if floor is None or floor.pose is None:
         yield "the area in `watched` moves with the device, which has no pose; set pose in [floor]"

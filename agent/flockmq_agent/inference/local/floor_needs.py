@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.errors import ConfigError
-from flockmq_agent.inference.local import field_inputs
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -16,8 +15,12 @@ if TYPE_CHECKING:
 
 def floor_needs(config: Config) -> Sequence[Need]:
     """Return what the model's built-in inputs take from the floor."""
+    if config.model is None:
+        return ()
+    from flockmq_agent.inference.local import field_inputs  # noqa: PLC0415 - it loads numpy
+
     try:
-        floor = config.model and field_inputs.make(config.device, config.model.options).floor
+        floor = field_inputs.make(config.device, config.model.options).floor
     except ConfigError:
         return ()  # these are the user's own features, or the check of the features names the error
     return floor.needs if floor else ()

@@ -59,7 +59,7 @@ def check_own_sensors(
             f"{name} can hit another {body} at full speed: {poses_alone}",
             f'unless it never meets one, let its own sensor detect it, and add "{body}" to kinds there and in watched',
         )
-    if watched is None:
+    if not watched:
         return
     sector, gaps = Sector(watched.range_m, watched.view_deg), set()
     # A sensor without a table may state its kinds and its view in each scan.

@@ -1,7 +1,7 @@
 """Recommends the safety settings that a robot's device.toml lacks, from its sensors to its motor commands.
 
 Each setting needs a choice by the user, and files of earlier releases have none. So the findings are warnings, except
-for a fallback with which the device does not start.
+for the keys without which the device does not start.
 """
 
 from __future__ import annotations
@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING
 
 from flockmq.cli.commands.doctor.finding import Finding
 from flockmq.cli.commands.doctor.own_sensors import check_own_sensors
+from flockmq.features.hall.commands.safety_keys import missing_safety_keys
 from flockmq.features.hall.commands.settings import curve_of
 from flockmq_agent.contract.payloads.hall import hall_setting
-from flockmq_agent.core.optional_names.commands import curve_warning, unsafe_fallback
+from flockmq_agent.core.optional_names.commands import curve_warning
 from flockmq_agent.core.signed_documents.kinds import SETTING
 from flockmq_agent.fleet.settings.hall_checks import outside_problems
 from flockmq_agent.inference.local.floor_needs import floor_needs
@@ -32,7 +33,7 @@ def check_safety_settings(config: Config) -> Iterator[Finding]:
     floor, needs = config.floor, floor_needs(config)
     moves = floor is not None and bool(floor.pose_reading)
     for command in config.command:
-        yield from _check_command(command, drives_on_floor=moves and bool(needs or command.curve))
+        yield from _check_command(command, floor, needs)
     if floor is None:
         return
     if moves and needs and config.model is not None:
@@ -51,19 +52,13 @@ def check_safety_settings(config: Config) -> Iterator[Finding]:
     yield from _check_hall(floor, Path(config.state))
 
 
-def _check_command(command: ModelCommandConfig, *, drives_on_floor: bool) -> Iterator[Finding]:
+def _check_command(
+    command: ModelCommandConfig, floor: FloorConfig | None, needs: Sequence[Need]
+) -> Iterator[Finding]:
     name, fallback = f"command {command.topic}", command.fallback
-    source = "the curve" if command.curve else "the model"
-    if problem := unsafe_fallback(command):
+    for problem in missing_safety_keys(command, floor, needs):
         why, _, do = problem.partition("; ")
         yield Finding("missing", f"{name}: {why}", do)
-    if drives_on_floor and command.watched is None:
-        yield Finding(
-            "warn",
-            f"{name} does not require watched ground, so {source} can mistake unwatched ground for empty, "
-            "and can hit a robot whose pose is missing",
-            "add watched = { range_m = 4, view_deg = 120 }, with a range in which the device can stop",
-        )
     if warning := curve_warning(command):
         why, _, do = warning.partition("; ")
         yield Finding("warn", f"{name}: {why}", do)

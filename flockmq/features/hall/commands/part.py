@@ -27,11 +27,12 @@ from flockmq.features.hall.commands.command import Command
 from flockmq.features.hall.commands.curve_runner import CurveRunner
 from flockmq.features.hall.commands.outputs import OutputMismatchError, find_output
 from flockmq.features.hall.commands.problems import CommandProblems
+from flockmq.features.hall.commands.safety_keys import missing_safety_keys
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.local_topics import MODEL_CAUSE
 from flockmq_agent.contract.payloads.resources import STOP_ON, STOP_UNHEARD
 from flockmq_agent.core.config.own_sensors import own_sensors
-from flockmq_agent.core.optional_names.commands import curve_warning, unsafe_fallback
+from flockmq_agent.core.optional_names.commands import curve_warning
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
     BatchEvent,
@@ -46,6 +47,7 @@ from flockmq_agent.core.parts.events import (
 )
 from flockmq_agent.core.parts.protocols import RunsModel
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.inference.local.floor_needs import floor_needs
 from flockmq_broker.api.mqtt import client_packets
 from flockmq_broker.api.node import with_expiry
 from flockmq_broker.api.runtime import get_logger
@@ -73,15 +75,16 @@ WILL_KEEP_ALIVE_S: Final = 1
 
 
 class CommandsPart(Part):
-    """The commands of a device with `[[command]]`. Raises ConfigError if a fallback is not known to be safe."""
+    """The commands of a device with `[[command]]`. Raises ConfigError if one lacks a key that makes it safe."""
 
     def __init__(self, context: PartContext) -> None:
         config = context.config
         self._node, self._emit = context.node, context.parts.emit
         self._switched = asyncio.Event()
         tables = [table.for_device(context.local_device.device) for table in config.command]
+        model_needs = floor_needs(config)
         for table in tables:
-            if problem := unsafe_fallback(table):
+            for problem in missing_safety_keys(table, config.floor, model_needs):
                 raise ConfigError(f"[[command]] {table.topic!r}: {problem}")
         blind_cameras = context.local_device.blind_cameras
         self._commands = [

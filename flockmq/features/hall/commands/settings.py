@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 def settings_of(config: ModelCommandConfig, floor: FloorConfig | None, device: str) -> Settings:
     """Return the settings of a command that has been checked, and filled in for its device."""
     watched = None
-    if config.watched is not None and floor is not None:
+    if config.watched and floor is not None:
         reach = config.watched.reach
         watched = Watched(
             floor.frame,

@@ -198,7 +198,7 @@ def test_curve_on_sampled_ground_reaches_its_controller_and_its_vehicle_elsewher
             assert len(there.got) == pytest.approx(len(here.got), abs=1)  # one may be on its way
 
     pause = {"topic": "agv/do", "at": 0, "until": 0.3, "on": '"pause"', "off": '"resume"'}
-    in_hall(script, command=curve_settings(pause=pause, fallback=0)["command"])
+    in_hall(script, command=curve_settings(pause=pause, fallback=0, watched=False)["command"])
 
 
 @pytest.mark.slow
@@ -221,7 +221,7 @@ def test_rule_about_watched_hears_of_a_short_gap_beside_a_rule_about_other_groun
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("tables", [{}, {"command": curve_settings()["command"]}])
+@pytest.mark.parametrize("tables", [{}, {"command": curve_settings(watched=False)["command"]}])
 def test_open_page_gets_every_report_unless_it_is_a_robots(in_hall, tables):
     async def script(hall):
         port = hall.robot.report()["http"]["address"].rpartition(":")[2]

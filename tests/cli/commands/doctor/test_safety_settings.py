@@ -42,7 +42,9 @@ fallback = 0.2
     [
         ({}, []),
         ({SAFE: ""}, ["a failure would set 0.2"]),
-        ({WATCHED: ""}, ["does not require watched ground"]),
+        ({WATCHED: ""}, ["ground that nobody sees"]),
+        ({WATCHED: "watched = false"}, []),
+        ({WATCHED: "", NEAREST: '"floor/map/zones.press.person"'}, []),
         ({NEAREST: "[{ nearest = 4, range_m = 6 }]"}, ["inputs.near has no sector"]),
         ({"180": "360"}, []),
         ({BODY: ""}, ["no body"]),

@@ -8,6 +8,7 @@ import pytest
 
 from flockmq.cli.commands.doctor.safety_settings import check_safety_settings
 from flockmq.testing import LocalFleet
+from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from sim.driving.geometry import Box
 from sim.loop.robot_file import FILE
@@ -85,13 +86,21 @@ async def test_release_keeps_what_is_far_away_although_an_input_reaches_it():
         assert await release(robot, "now") == ["a person at (1.0, 3.0)", "a robot at (25.0, 0.0)"]
 
 
+async def test_robot_does_not_start_without_watched():
+    async with LocalFleet() as fleet:
+        robot = Vehicle("r1")
+        del robot.tables["command"][0]["watched"]
+        with pytest.raises(ConfigError, match=r"add watched = \{ range_m"):
+            await robot.start(fleet)
+
+
 @pytest.mark.parametrize(("y_m", "has_watched"), [(1.5, True), (1.5, False), (-10, True)])
 async def test_impossible_pose_never_starts_a_waiting_robot(y_m, has_watched):
     async with LocalFleet() as fleet:
         await add_camera(fleet, people := [thing("person", 0.9, 0)])
         robot = Vehicle("r1", shelves=[SHELF])
         if not has_watched:
-            del robot.tables["command"][0]["watched"]
+            robot.tables["command"][0]["watched"] = False
         await robot.start(fleet)
         await asyncio.sleep(2)
         robot.said = {"y_m": y_m}
