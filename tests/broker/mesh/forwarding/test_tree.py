@@ -1,6 +1,6 @@
 """Broadcast trees: each device receives one copy, and a broken tree is repaired quickly."""
 
-from itertools import pairwise
+from itertools import combinations, pairwise
 from random import Random
 
 import pytest
@@ -276,6 +276,23 @@ def test_announcement_is_omitted_if_the_neighbour_announces_first():
         network.publish("a", "t", b"%d" % number, **RELIABLE)
         network.run(500)
     assert counted(network, "announced") - announced <= 15
+
+
+@pytest.mark.parametrize(("latency_ms", "are_shared"), [(1, True), (10, False)])
+def test_poses_carry_the_announcements_of_other_poses_on_quick_links(latency_ms, are_shared):
+    devices = names(5)
+    network = Network(devices, list(combinations(devices, 2)), latency_ms=(latency_ms, latency_ms))
+    pose = {"qos": 0, "priority": 2, "lifetime_ms": 999}
+
+    def frames_out():
+        meshes = [device.running for device in network.devices.values()]
+        return sum(peer.frames_out for mesh in meshes for peer in mesh.statistics().peers)
+
+    network.run(3_000)
+    publish_rounds(network, 20, pose)
+    frames, bundles = frames_out(), bundles_out(network)
+    publish_rounds(network, 50, pose)
+    assert (frames_out() - frames < 1.5 * (bundles_out(network) - bundles)) == are_shared
 
 
 @pytest.mark.slow
