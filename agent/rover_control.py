@@ -51,10 +51,13 @@ UNANSWERED: Final = (
     "its device has not said yet whether it may move; if this lasts, the device's config file lacks the line "
     'swarm = "FOLDER"'
 )
-UNCONNECTED: Final[dict[str, object]] = {
-    "unknown": "the agent is not connected to its device, or has not called `await control.obey(mqtt)` since"
+NOT_LISTENING: Final[dict[str, object]] = {
+    "unknown": "the agent cannot hear its device; if this lasts, check that it calls `await control.obey(mqtt)` each "
+    "time it connects, and does not block its event loop"
 }
 """Takes the place of the device's reasons while the agent cannot hear them."""
+BEATS: Final = 4
+"""How often within the timeout the connection's event loop shows that it is running."""
 UNDECLARED: Final = (
     "the agent calls `control.steer`, but has not declared a joystick, so the model could drive before the hand-over; "
     "add the line `control.steer(0)` before `control.run`, with the arguments for `drive` that stop your rover, "
@@ -91,7 +94,9 @@ class _Read:
 class Control:
     """Sends the newest command to the motors, and stops them if the next command or a sensor read is overdue.
 
-    The rover moves only while the agent is connected to its device, and has called `obey` on that connection.
+    The rover moves only while the agent can hear its device: it has called `obey` on an open connection, whose event
+    loop is not blocked.
+
     If the agent has a joystick, `drive` is ignored until `steer(None)` hands over. This applies each time the agent
     starts or reconnects. A `stick` method of the rover declares a joystick, and so does a call of `steer` before `run`.
 
@@ -109,8 +114,9 @@ class Control:
         self._has_joystick = inspect.getattr_static(rover, "stick", None) is not None
         self._awaits_joystick, self._is_steered = self._has_joystick, False
         self._warnings: set[str] = set()
-        self._stop_reasons = UNCONNECTED
+        self._stop_reasons = NOT_LISTENING
         self._is_connected: Callable[[], bool] = lambda: False
+        self._listened_at_s = -math.inf
         self._send_report: Callable[[str], None] = lambda _: None
         self._reported: tuple[object, bool] = None, False
         """The reasons that were answered last, and whether the joystick was awaited then."""
@@ -193,11 +199,20 @@ class Control:
             with contextlib.suppress(RuntimeError):  # the connection's event loop has ended
                 loop.call_soon_threadsafe(paho.publish, MOTORS_TOPIC, report)
 
-        self._set_stop_reasons(UNCONNECTED)  # those of the last connection are outdated
+        def is_connected() -> bool:
+            return paho.socket() is connection
+
+        def beat() -> None:
+            if self._is_connected is is_connected and is_connected():
+                self._listened_at_s = time.monotonic()
+                loop.call_later(self._timeout_s / BEATS, beat)
+
+        self._set_stop_reasons(NOT_LISTENING)  # those of the last connection are outdated
         paho = mqtt._client  # noqa: SLF001 - aiomqtt has no callbacks or connection state of its own
         connection = paho.socket()  # a client that reconnects gets another
-        self._is_connected = lambda: paho.socket() is connection
-        loop, self._send_report = asyncio.get_running_loop(), send_report
+        loop = asyncio.get_running_loop()
+        self._is_connected, self._send_report = is_connected, send_report
+        beat()
         self._warnings.clear()
         if self._has_joystick:
             self._awaits_joystick = True
@@ -288,8 +303,9 @@ class Control:
                 self._checked_at_s = time.monotonic()
                 too_old_s = self._checked_at_s + CHECK_S - self._timeout_s  # by the next check
                 command = self._command
-                device_reasons = self._stop_reasons if self._is_connected() else UNCONNECTED
-                is_idle = command.is_withdrawn and device_reasons is UNCONNECTED
+                is_listening = self._is_connected() and self._listened_at_s >= too_old_s
+                device_reasons = self._stop_reasons if is_listening else NOT_LISTENING
+                is_idle = command.is_withdrawn and device_reasons is NOT_LISTENING
                 reason = "" if is_idle else _why_blocked(command, device_reasons)
                 if self._oldest_read_s() < too_old_s:
                     reason = "a sensor read is hanging"
@@ -313,7 +329,7 @@ class Control:
                     self.rover.drive(*command.values)
                     is_moving = True
                 told_reason = reason
-                if device_reasons is not UNCONNECTED:
+                if device_reasons is not NOT_LISTENING:
                     self._report(device_reasons)
         finally:
             self.rover.stop()

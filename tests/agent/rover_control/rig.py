@@ -7,6 +7,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
+import rover_control
 from rover_control import Control
 from tests.support.waiting import DEADLINE_S
 
@@ -57,8 +58,10 @@ class Motors(threading.Event):
         self._permits.get()
         return self.is_set()
 
-    def turn(self):
+    def turn(self, *, is_agent_blocked=False):
         """Run the loop once, and return the commands that the rover got."""
+        if not is_agent_blocked:  # its event loop has followed the test's clock
+            self.control._listened_at_s = rover_control.time.monotonic()
         self._permits.put(None)
         return self._commands()
 

@@ -224,6 +224,19 @@ async def test_lost_connection_stops_the_rover_until_an_answer(control, motors, 
     assert motors.turn() == [(3,)]
 
 
+@pytest.mark.parametrize("method", ["drive", "steer"])
+async def test_rover_stops_while_its_agent_blocks_the_connections_event_loop(motors, clock, method):
+    control = motors.control
+    await control.obey(Client(b"{}"))
+    for delay_s, commands in (TIMEOUT_S / 2, [(1,)]), (TIMEOUT_S / 2, ["stop"]), (0, []):
+        clock.now_s += delay_s
+        getattr(control, method)(1)
+        assert motors.turn(is_agent_blocked=True) == commands
+    await until(lambda: control._listened_at_s == clock.now_s, "the event loop's next beat")
+    getattr(control, method)(2)
+    assert motors.turn(is_agent_blocked=True) == [(2,)]
+
+
 async def test_joystick_works_while_a_booted_rover_waits_for_its_fleet(control, motors):
     await control.obey(Client(b'{"start": "it does not know yet"}'))
     control.drive(1)
