@@ -52,6 +52,16 @@ def test_difference_that_changes_waits_for_the_queues_unless_the_link_is_new():
     assert starts_ms(int, 2_000, queueing_ms=500, is_new=True) == [1_100, 1_600]
 
 
+@pytest.mark.parametrize("state", [None, "has_converged", "has_compared_all"])
+def test_passed_on_values_do_not_delay_the_first_reconciliation_of_a_new_link(state):
+    exchange = MapExchange(0)
+    if state:
+        setattr(exchange, state, True)
+    exchange.update_difference(7, 0)
+    exchange.postpone(100 * MS)
+    assert exchange.start_if_due(200 * MS, logs_can_repair=False, at_once=False) == (not state)
+
+
 def test_constant_difference_does_not_wait_for_the_queues():
     assert starts_ms(lambda _: 7, 1_000, queueing_ms=500) == [300]
 
