@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from flockmq_agent.core.config.tables.models import ModelConfig
+    from flockmq_agent.core.interfaces.sensor import Observation
     from flockmq_agent.inference.local.input_adapter import FilledInput, InputAdapter
     from flockmq_agent.world.evidence.deadline import Deadline
     from flockmq_agent.world.floor.ground import Need
@@ -103,6 +104,11 @@ class ModelRequirements:
             do = "check that sensor, its link and the device's load"
             what = f"model {model} keeps losing its results"
             yield ProblemFinding("model", what, why, do, about="stops")
+
+    def note_observation(self, observation: Observation) -> None:
+        """Note that one of the device's sensors is working."""
+        if self._own is not None:
+            self._own.note_observation(str(observation.name), observation.captured_ns)
 
     def hear_stop(self, stop: StopEvent) -> None:
         """Withhold the results while another part wants the robot to stand."""

@@ -64,6 +64,8 @@ class UserFeatures(InputAdapter):
         """Yield the deadlines of all sources of this device, since a user's features may read anything."""
         yield from own.of_paths(self.paths, now_ns)
         yield from own.of_all(now_ns)
+        if not self.follows_world:
+            yield from own.of_sensors_without_readings(now_ns)
 
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the features, and trigger the model unless they ignore it."""

@@ -127,6 +127,12 @@ class OwnSources:
         self._readings: dict[ValuePath, set[str]] = {}
         """For each path, the readings that have had its field."""
         self._sources: dict[str, _Source] = {}
+        self._observed_ns: dict[str, int] = {}
+        """When each configured sensor made its newest observation."""
+
+    def note_observation(self, name: str, captured_ns: int) -> None:
+        """Note an observation with this name, which may have no reading."""
+        self._observed_ns[self._sensors.owner_of(name)] = captured_ns
 
     def of_source(self, name: str, what: str, measured_ns: float, now_ns: int) -> Deadline:
         """Return the deadline of a source that was last measured at this time. `what` is its name in messages."""
@@ -211,4 +217,17 @@ class OwnSources:
             # Of a camera's readings, only the count comes with each frame.
             if owner == name or owner not in sensors.cameras:
                 what = f"the reading {device}/{name}"
-                yield self.of_source(name, what, complete_ns(reading) or -math.inf, now_ns)
+                if (measured_ns := complete_ns(reading)) is None:
+                    yield Deadline.missing(f"{what} has had a failed measurement since the start")
+                else:
+                    yield self.of_source(name, what, measured_ns, now_ns)
+
+    def of_sensors_without_readings(self, now_ns: int) -> Iterator[Deadline]:
+        """Yield the deadline of each configured sensor for which `of_all` has none, as before its first reading."""
+        sensors, device = self._sensors, self._world.device
+        readings = self._world.snapshot().all_readings
+        owners = {sensors.owner_of(name) for publisher, name in readings if publisher == device}
+        for name in sensors.names:
+            if name not in {*owners, *sensors.observers, *sensors.cameras}:
+                observed_ns = self._observed_ns.get(name, -math.inf)
+                yield self.of_source(name, f"the data of {device}/{name}", observed_ns, now_ns)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.own_sensors import frozen_ms_for, sensors_of_model
+from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.core.parts.events import StopEvent
 from flockmq_agent.world.floor.own_pose import OwnPose
 from tests.agent.inference.local.rig import Features, Rig, fields, model
@@ -163,6 +164,17 @@ async def test_python_features_require_every_configured_sensor():
         assert await rig.observe(1) == [1]
         await asyncio.sleep(2)
         assert await rig.observe(2) == []
+
+
+async def test_python_features_require_a_sensor_from_the_start_even_without_readings():
+    sonar = {"name": "sonar", "factory": "mine:make"}
+    async with Rig(Features(), model((1, 2)), sensors(sensor=[sonar])) as rig:
+        assert await rig.observe(1) == []
+        assert why_stopped(rig) == "the data of pi/sonar has not arrived since the start"
+        rig.own.requirements.note_observation(Observation(time.monotonic_ns(), None, name="sonar"))
+        assert await rig.observe(2) == [2]
+        await asyncio.sleep(2)
+        assert await rig.observe(3) == []
 
 
 @pytest.mark.parametrize("limits_ms", [None, {"sonar": 5_000}])
