@@ -175,7 +175,7 @@ class Options(CameraKeys, frozen=True):
 
     @property
     def repeat_max_ms(self) -> int | None:
-        """`frozen_ms`, which on a floor has the same default for every stream, since robots rely on what it sees."""
+        """How long a frame may repeat; None for the stream's default. Robots rely on a calibrated camera."""
         return self.frozen_ms or (FROZEN_MS if self.is_placed else None)
 
     @property

@@ -53,8 +53,8 @@ LATE: Final = Fault(
 FROZEN: Final = Fault(
     "frozen",
     "it keeps repeating the same frame",
-    "restart the camera; if it sends nothing new for a still scene, shorten its key frame interval, or raise "
-    "frozen_ms above that interval, as in frozen_ms = 20000",
+    "restart the camera; if it sends nothing new for a still scene, set a key frame every second, or, if no robot "
+    "relies on it, raise frozen_ms above that interval, as in frozen_ms = 20000",
 )
 STALLED: Final = Fault("frozen", "its frames have stopped", "check its power and its link")
 TURNED: Final = Fault(
