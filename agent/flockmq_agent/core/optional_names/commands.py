@@ -150,7 +150,7 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     warehouse, use `watched`."""
     watched: WatchedConfig | Literal[False] | None = None
     """The ground that recent scans must cover, by whichever observers, for a result to be used. A robot whose curve
-    or model reads the objects around it must have this key, unless the model takes a grid. With false, a result is as
+    or model reads the objects around it, or has features in Python, must have this key. With false, a result is as
     old as the covered ground within the range of its inputs, and ground that nobody has ever covered does not count."""
     safe: Literal["low", "high", "zero", False] | None = None
     """The direction in which values are safer. With it, losing knowledge never moves the value the other way. The

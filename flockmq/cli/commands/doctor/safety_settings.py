@@ -33,7 +33,7 @@ def check_safety_settings(config: Config) -> Iterator[Finding]:
     floor, needs = config.floor, floor_needs(config)
     moves = floor is not None and bool(floor.pose_reading)
     for command in config.command:
-        yield from _check_command(command, floor, needs)
+        yield from _check_command(command, config)
     if floor is None:
         return
     if moves and needs and config.model is not None:
@@ -52,11 +52,9 @@ def check_safety_settings(config: Config) -> Iterator[Finding]:
     yield from _check_hall(floor, Path(config.state))
 
 
-def _check_command(
-    command: ModelCommandConfig, floor: FloorConfig | None, needs: Sequence[Need]
-) -> Iterator[Finding]:
+def _check_command(command: ModelCommandConfig, config: Config) -> Iterator[Finding]:
     name, fallback = f"command {command.topic}", command.fallback
-    for problem in missing_safety_keys(command, floor, needs):
+    for problem in missing_safety_keys(command, config):
         why, _, do = problem.partition("; ")
         yield Finding("missing", f"{name}: {why}", do)
     if warning := curve_warning(command):

@@ -47,7 +47,6 @@ from flockmq_agent.core.parts.events import (
 )
 from flockmq_agent.core.parts.protocols import RunsModel
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.inference.local.floor_needs import floor_needs
 from flockmq_broker.api.mqtt import client_packets
 from flockmq_broker.api.node import with_expiry
 from flockmq_broker.api.runtime import get_logger
@@ -82,9 +81,8 @@ class CommandsPart(Part):
         self._node, self._emit = context.node, context.parts.emit
         self._switched = asyncio.Event()
         tables = [table.for_device(context.local_device.device) for table in config.command]
-        model_needs = floor_needs(config)
         for table in tables:
-            for problem in missing_safety_keys(table, config.floor, model_needs):
+            for problem in missing_safety_keys(table, config):
                 raise ConfigError(f"[[command]] {table.topic!r}: {problem}")
         blind_cameras = context.local_device.blind_cameras
         self._commands = [

@@ -217,6 +217,9 @@ def test_key_that_others_can_read_is_refused(tmp_path):
             "twice",
         ),
         ('device = "a"\n[topology]\nkind = "star"', "must be one of static, ring, full, nearest"),
+        ('device = "a"\n[[command]]\nwatched = true', "must be one of a table, false$"),
+        ('device = "a"\n[[command]]\nwatched = 4', "must be one of a table, false$"),
+        ('device = "a"\n[[command]]\nsafe = true', "must be one of low, high, zero, false$"),
         ('device = "a"\n[tls]\ntags = "hmac"', r'"tags" in \[tls\] must be one of mac, signed'),
         (
             'device = "a"\n[tls]\nsteady_kbit_s = 1',

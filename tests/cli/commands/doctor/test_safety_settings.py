@@ -43,6 +43,8 @@ fallback = 0.2
         ({}, []),
         ({SAFE: ""}, ["a failure would set 0.2"]),
         ({WATCHED: ""}, ["ground that nobody sees"]),
+        ({WATCHED: "", NEAREST: "{ grid = [4, 4], cell_m = 0.1 }"}, ["ground that nobody sees"]),
+        ({WATCHED: "", f"inputs.near = {NEAREST}": 'features = "mine:make"'}, ["nobody sees"]),
         ({WATCHED: "watched = false"}, []),
         ({WATCHED: "", NEAREST: '"floor/map/zones.press.person"'}, []),
         ({NEAREST: "[{ nearest = 4, range_m = 6 }]"}, ["inputs.near has no sector"]),
