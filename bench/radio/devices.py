@@ -142,6 +142,7 @@ class FlockmqRobot(Robot):
             {
                 "topic": "motor/speed",
                 "fallback": FALLBACK,
+                "safe": False,
                 "age_max_ms": round(AGE_MAX_S * 1e3),
                 "requires": ["camera"],
             }
