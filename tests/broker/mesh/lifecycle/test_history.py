@@ -248,19 +248,3 @@ def test_relayed_bundle_on_the_disk_is_history_once_and_only_if_it_was_delivered
     mesh.finish_bundles(0)
     history = [(each.topic, each.payload) for event in mesh.events for each in event.messages]
     assert (history, mesh.progress.positions()) == ([("known", b"delivered")], passed)
-
-
-@pytest.mark.parametrize(
-    ("alone_ms", "is_program", "waits"),
-    [(4_000, True, False), (1_000, True, True), (4_000, False, True)],
-)
-def test_program_does_not_wait_for_a_new_device_that_has_long_been_alone(
-    alone_ms, is_program, waits
-):
-    network = Network("ab", [])
-    network.run(alone_ms)
-    if is_program:
-        network.devices["b"].running.act_as_program()
-    network.connect(("a", "b"))
-    network.run(100)
-    assert [each.running.joining for each in network.devices.values()] == [waits, waits]

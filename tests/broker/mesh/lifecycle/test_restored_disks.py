@@ -428,7 +428,7 @@ def test_branch_of_a_revoked_predecessor_is_refused_only_once(tmp_path):
     network.devices["a"].disk = Disk(1_000)
     network.boot("a")
     tagged.authenticators["a"]._revoked = lambda: {signers.get(signers.own_number).serial}
-    tagged.mesh("a")._state.startup.has_linked = True  # as if it had met another neighbour first
+    tagged.mesh("a")._state.startup.on_hello()  # as if it had met another neighbour first
     network.publish("a", "t", b"new", qos=1)
     for _ in range(3):
         network.connect(("a", "r"))
