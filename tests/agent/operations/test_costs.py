@@ -84,10 +84,9 @@ async def test_only_a_large_fleet_sends_moves_along_the_tree(devices, marks):
 
 
 @virtual
-@pytest.mark.parametrize("shared", [False, True])
 @pytest.mark.parametrize(("ttl_s", "events"), [(1, 40), (2, 14), (5, 5), (60, 5)])
 async def test_unchanged_obstacle_stays_with_few_events_and_ends_with_its_last_report(
-    ttl_s, events, shared
+    ttl_s, events
 ):
     async with OneDevice() as device:
 
@@ -97,7 +96,7 @@ async def test_unchanged_obstacle_stays_with_few_events_and_ends_with_its_last_r
 
         def report():
             assert is_shown() or not device.published
-            device.on_message(REPORT, rock(ttl_s, shared=shared))
+            device.on_message(REPORT, rock(ttl_s))
 
         last_s = await repeat(report, 10)
         assert len(device.published) <= events

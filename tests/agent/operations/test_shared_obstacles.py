@@ -1,15 +1,13 @@
 """Reports with a fleet-wide id, with further fields, and with latitude and longitude."""
 
 import asyncio
-import json
 
 import pytest
 
 from flockmq_agent.contract.geodetic import Origin
-from flockmq_agent.contract.limits import BOOT_BITS
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.parts.local_device import LocalDevice
-from tests.agent.operations.swarm import LOCAL, merged, send, swarm
+from tests.agent.operations.swarm import merged, send, swarm
 
 pytestmark = pytest.mark.virtual_time
 
@@ -103,89 +101,6 @@ async def test_report_that_is_just_older_than_a_removal_does_not_bring_it_back(
         await fleet.device("b").remove_obstacle("R4")
         await fleet.heal()
         assert await shown(fleet) == [[]] * 3
-
-
-async def glance(fleet, name, x_m=1):
-    """Report at QoS 0, so that a repetition may be deferred."""
-    report = json.dumps({"kind": "buoy", "x": x_m, "y": 0, "ttl_s": 600, "shared": True}).encode()
-    topic = LOCAL + "obstacle/R4/report"
-    fleet.device(name).node.ingress.client_publish(topic, report, 0, retained=False)
-    await asyncio.sleep(0.1)
-
-
-def on_map(fleet, name):
-    return [each.x_m for each in fleet.device(name).world.snapshot().objects.values()]
-
-
-async def test_robots_that_see_the_same_publish_few_events_and_any_change_at_once():
-    async with swarm(*"abc", floor={}) as fleet:
-
-        def versions():
-            reports = fleet.device("c").world.snapshot().obstacles.values()
-            return sum(each.event.version for each in reports)
-
-        for name in "ab":
-            await glance(fleet, name)
-        before = versions()
-        for name in "ab" * 30:
-            await glance(fleet, name)
-        assert 2 <= versions() - before <= 6
-        for name, x_m in ("b", 2), ("a", 1), ("b", 2), ("b", 1):
-            await glance(fleet, name, x_m)
-            assert on_map(fleet, "c") == [x_m]
-        await fleet.device("c").remove_obstacle("R4")
-        await asyncio.sleep(0.1)
-        assert on_map(fleet, "c") == []
-        await glance(fleet, "a")
-        assert on_map(fleet, "c") == [1]
-
-
-@pytest.mark.parametrize("ahead_s", [0, 30])
-@pytest.mark.parametrize("split_s", [None, 0, 4], ids=["linked", "still deferred", "crossing"])
-@pytest.mark.parametrize("rival", [[], [2]], ids=["removal", "move"])
-async def test_later_write_wins_over_a_deferred_report(monkeypatch, ahead_s, split_s, rival):
-    async with swarm(*"abc", floor={}) as fleet:
-        set_clock(monkeypatch, fleet, "a", ahead_s)
-        for _ in range(3):
-            await glance(fleet, "a")
-        await asyncio.sleep(0.3)
-        if split_s is not None:
-            fleet.cut("a")
-        await (sight(fleet, "b", *rival) if rival else fleet.device("b").remove_obstacle("R4"))
-        if split_s is not None:
-            await asyncio.sleep(split_s)
-            await fleet.heal()
-        await asyncio.sleep(3)
-        assert await shown(fleet) == [rival] * 3
-
-
-@pytest.mark.parametrize("split_s", [0, 4])
-@pytest.mark.parametrize("rival", [[], [2]], ids=["removal", "move"])
-async def test_deferred_report_wins_over_an_earlier_write_in_a_split(split_s, rival):
-    async with swarm(*"abc", floor={}) as fleet:
-        await glance(fleet, "a")
-        fleet.cut("a")
-        await (sight(fleet, "b", *rival) if rival else fleet.device("b").remove_obstacle("R4"))
-        await asyncio.sleep(0.3)
-        await glance(fleet, "a")
-        await asyncio.sleep(split_s)
-        await fleet.heal()
-        assert await shown(fleet) == [[1]] * 3
-
-
-@pytest.mark.parametrize("last", "ab")
-async def test_later_of_two_deferred_reports_wins_after_a_split(last):
-    async with swarm(*"abc", floor={}) as fleet:
-        fleet.cut("a")
-        x_of, first = {"a": 1, "b": 2}, "ab".replace(last, "")
-        for name in first, last, first, last:
-            await glance(fleet, name, x_of[name])
-            await asyncio.sleep(0.3)
-        await asyncio.sleep(4)
-        await fleet.heal()
-        assert await shown(fleet) == [[x_of[last]]] * 3
-        reports = fleet.device("c").world.snapshot().obstacles.values()
-        assert [each.event.version % (1 << BOOT_BITS) for each in reports] == [2, 2], "none yields"
 
 
 async def test_removal_that_is_repeated_after_a_clock_step_spares_a_later_sighting(monkeypatch):

@@ -49,24 +49,21 @@ class SharedObstacles:
         """Return the topics of these devices' events."""
         return [key for key in self._obstacle_of if key[0] in devices]
 
-    def events(self, obstacle: str) -> list[Seen]:
-        """Return all reports and removals of an obstacle."""
-        return [seen for seen, _ in self._events.get(obstacle, {}).values()]
-
     def removed_ms(self, obstacle: str) -> int:
         """Return `at_ms` of an obstacle's newest removal; -1 if there is none."""
-        removals = [seen.event.at_ms for seen in self.events(obstacle) if seen.event.removes]
-        return max(removals, default=-1)
+        events = (seen.event for seen, _ in self._events.get(obstacle, {}).values())
+        return max((event.at_ms for event in events if event.removes), default=-1)
 
     def latest_of_others(self, obstacle: str, device: str) -> Seen | None:
         """Return the newest report or removal of an obstacle that is not from this device."""
-        others = [seen for seen in self.events(obstacle) if seen.device != device]
+        events = [seen for seen, _ in self._events.get(obstacle, {}).values()]
+        others = [seen for seen in events if seen.device != device]
         return newest_report(others) if others else None
 
     def reports(self, obstacle: str) -> Iterator[tuple[Seen, bool]]:
         """Yield each report of an obstacle, and whether a removal hides it."""
         removed_ms = self.removed_ms(obstacle)
-        for seen in self.events(obstacle):
+        for seen, _ in self._events.get(obstacle, {}).values():
             if not seen.event.removes:
                 yield seen, seen.event.at_ms <= removed_ms
 
