@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.mesh.clocks.ticks import nearest_tick_ns
 from flockmq_broker.mesh.forwarding import decision
 from flockmq_broker.mesh.forwarding.decision import ANNOUNCE, BATCH, COPY, HOLD_BACK, PUSH, SKIP
-from flockmq_broker.mesh.forwarding.uplink_plan import SHORT_MS
 from flockmq_broker.mesh.limits import (
     BACKLOG_MS,
     GRAFT_PRUNE_ORIGINS_MAX,
@@ -41,6 +40,8 @@ take no more packets than announcements and repairs would; sent at once, they ta
 COPIED_BYTES_MAX: Final = 4 * 1024
 """An origin's updates are copied only while those of UPDATES_KEPT_MS are no larger than this, which is 15 single moves.
 Copies of more would need packets of their own, and could fill a channel that all links share."""
+QUICK_RTT_MS: Final = 10
+"""The round trip below which an early announcement cannot overtake its bundle by much. An estimate."""
 
 
 class Forwarder:
@@ -123,8 +124,8 @@ class Forwarder:
 
         Of two neighbours the one with the smaller id sends first. That often saves the other's announcement, and halves
         the losses around an overloaded relay. The announcement of an update joins any earlier frame, which saves a
-        tenth of the frames. In a small fleet, so does that of a pose or a scan on a quick link, which saves a team of
-        five robots a fifth. On a slow link it would make a tree that is merely slow look broken sooner.
+        tenth of the frames. In a small fleet, so does that of a timely bundle, such as a pose, on a quick link. On a
+        slow link it would make a tree that is merely slow look broken sooner.
         """
         stored = bundle.stored
         stream, header, hops = stored.stream, stored.header, stored.hops
@@ -143,7 +144,7 @@ class Forwarder:
             # Waiting a second saves overloaded rovers a quarter of their frames, and lagging ones some delay.
             if peer.is_backlogged or (peer.lateness.is_late and self._state.fleet_size.is_large):
                 ready_ns = due_ns = now_ns + BACKLOG_MS * MS
-            elif is_update or (may_join and 0 < (peer.rtt_ns or 0) < SHORT_MS * MS):
+            elif is_update or (may_join and 0 < (peer.rtt_ns or 0) < QUICK_RTT_MS * MS):
                 ready_ns = now_ns
             if peer.announcements.queue(stream, header, hops, ready_ns, due_ns):
                 self._state.wake_by(due_ns)
