@@ -49,7 +49,7 @@ class Pipe:
 def turn_of(mesh, pipe, broker=None, commit=lambda *_, **__: True):
     schedule = TurnSchedule()
     links = Links("a", mesh, FaultSwitch(), Random(1), None, schedule.request, schedule.request)
-    links._links["h"] = SimpleNamespace(pipe=pipe, transport=None)
+    links._links["h"] = SimpleNamespace(pipe=pipe, transport=None, deflater=None)
     commits = SimpleNamespace(
         commit=commit,
         turn=1,
