@@ -7,7 +7,7 @@ import pytest
 from flockmq_agent.contract.geodetic import Origin
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.core.parts.local_device import LocalDevice
-from tests.agent.operations.swarm import merged, send, swarm
+from tests.agent.operations.swarm import LOCAL, merged, send, swarm
 
 pytestmark = pytest.mark.virtual_time
 
@@ -87,6 +87,22 @@ async def test_later_of_a_sighting_and_a_removal_wins_after_a_split(
             await asyncio.sleep(3)
         await fleet.heal()
         assert await shown(fleet) == [[1] * is_sighting_later] * 3
+
+
+async def test_removal_beats_the_repeated_reports_of_a_device_that_leaves_and_restarts(monkeypatch):
+    report = b'{"kind": "buoy", "x_m": 1, "y_m": 0, "ttl_s": 600, "shared": true}'
+    async with swarm(*"abc", floor={}) as fleet:
+        set_clock(monkeypatch, fleet, "b", -30)
+        for _ in range(3):
+            ingress = fleet.device("a").node.ingress
+            ingress.client_publish(f"{LOCAL}obstacle/R4/report", report, 0, retained=False)
+            await asyncio.sleep(0.2)
+        fleet.cut("a")
+        await asyncio.sleep(5)
+        await fleet.device("b").remove_obstacle("R4")
+        await fleet.restart("a")
+        await fleet.heal()
+        assert await shown(fleet) == [[]] * 3
 
 
 @pytest.mark.parametrize("ahead_s", [0, 0.5, 30])
