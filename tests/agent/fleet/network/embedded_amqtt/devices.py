@@ -27,6 +27,7 @@ ROBOT = {
             "fallback": 0.2,
             "age_max_ms": 500,
             "safe": "low",
+            "watched": False,
         }
     ],
 }
