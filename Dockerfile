@@ -1,5 +1,4 @@
 # One device of a flockmq mesh, for x86_64 and aarch64. BuildKit is not needed.
-# With `--build-arg MACHINE_CODE=true`, the broker is compiled; docs/features/compose.md says what that gains and costs.
 FROM python:3.11-slim-bookworm AS builder
 
 WORKDIR /src
@@ -16,21 +15,11 @@ COPY pyproject.toml constraints.txt ./
 RUN python3 -m venv /build \
  && python3 -m venv --without-pip /opt/flockmq \
  && python3 -c "import tomllib; project = tomllib.load(open('pyproject.toml', 'rb')); \
-      hook = project['tool']['hatch']['build']['targets']['wheel']['hooks']['custom']; \
       print(*project['build-system']['requires'], sep='\n', file=open('/build/requires', 'w')); \
-      print(*hook['dependencies'], sep='\n', file=open('/build/compiler', 'w')); \
       camera = project['project']['optional-dependencies']['camera']; \
       print(*project['project']['dependencies'], *camera, sep='\n', file=open('/build/dependencies', 'w'))" \
  && /build/bin/pip install -q -r /build/requires \
  && /build/bin/pip --python /opt/flockmq/bin/python install -q -r /build/dependencies
-
-ARG MACHINE_CODE=false
-RUN case $MACHINE_CODE in \
-      false) ;; \
-      true) DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends gcc python3-dev \
-            && /build/bin/pip install -q -r /build/compiler ;; \
-      *) echo "MACHINE_CODE is '$MACHINE_CODE', but must be true or false" >&2; exit 1 ;; \
-    esac
 
 # flockmq itself, as a wheel.
 COPY README.md LICENSE ./
@@ -38,11 +27,11 @@ COPY broker broker
 COPY agent agent
 COPY flockmq flockmq
 COPY deploy deploy
-COPY tools/compiled.py tools/
 # The pattern also fits an archive without a repository; then the version names no commit.
 COPY LICENSE .gi[t] .git/
-RUN HATCH_BUILD_HOOK_ENABLE_CUSTOM=$MACHINE_CODE /build/bin/pip wheel -q --no-deps --no-build-isolation -w /dist . \
- && /build/bin/pip --python /opt/flockmq/bin/python install -q --no-deps /dist/*.whl
+RUN /build/bin/pip wheel -q --no-deps --no-build-isolation -w /dist . \
+ && /build/bin/pip --python /opt/flockmq/bin/python install -q --no-deps /dist/*.whl \
+ && python3 deploy/compose/bundle_rover_control.py /opt/flockmq/lib/*/site-packages/rover_control
 
 
 FROM python:3.11-slim-bookworm
@@ -62,7 +51,8 @@ RUN python3 -m compileall -q -x 'idlelib|lib2to3|site-packages|tkinter|turtledem
 COPY deploy/compose/identities.sh /usr/local/bin/issue-identities
 COPY deploy/compose/relay.py /usr/local/bin/relay
 COPY deploy/compose/share-amqtt.sh /usr/local/bin/share-amqtt
-RUN cd /usr/local/bin && chmod 755 issue-identities relay share-amqtt
+COPY deploy/compose/with_simulator.py /usr/local/bin/with-simulator
+RUN cd /usr/local/bin && chmod 755 issue-identities relay share-amqtt with-simulator
 
 COPY --from=builder /opt/flockmq /opt/flockmq
 ENV PATH=/opt/flockmq/bin:$PATH PYTHONUNBUFFERED=1

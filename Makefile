@@ -1,8 +1,4 @@
 # `make help` lists the targets.
-SUITS := -c 'import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 14))'
-# The release in .python-version if it is installed, and otherwise the system's, as on a Raspberry Pi.
-CANDIDATES := python$(shell cat .python-version) /usr/bin/python3
-PYTHON ?= $(shell for each in $(CANDIDATES); do $$each $(SUITS) 2>/dev/null && echo $$each && exit; done; echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
@@ -30,7 +26,7 @@ REPLAYS := frames tracker floor calibration
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install develop demo bench fuzz test test-quick test-slow test-demos test-all test-long coverage arm64 sweep sweep-meshes sweep-devices sweep-lives check reference lock compiled wheels release clean
+.PHONY: help install develop demo bench fuzz test test-quick test-slow test-demos test-all test-long coverage arm64 sweep sweep-meshes sweep-devices sweep-lives check reference lock wheel release clean
 
 help:
 	@echo "make demo      run five rovers on this machine, with a dashboard; Ctrl-C stops them"
@@ -48,9 +44,8 @@ help:
 	@echo "make check     run only the linters and the type checker"
 	@echo "make reference regenerate docs/reference after changing keys, limits, metrics, options or the Python API"
 	@echo "make lock      regenerate constraints.txt after changing dependencies; OPTIONS=--upgrade upgrades all packages"
-	@echo "make compiled  compile the broker and mesh into .compiled, for make bench; takes several minutes"
-	@echo "make wheels    build compiled wheels in dist, for this machine's architecture and each installed Python from 3.11 to 3.14"
-	@echo "make release   set the version, date the changelog, build the wheels, commit and tag; see CONTRIBUTING.md"
+	@echo "make wheel     build a wheel in dist, which suits every machine"
+	@echo "make release   set the version, date the changelog, build the wheel, commit and tag; see CONTRIBUTING.md"
 	@echo "make install   install flockmq in $(VENV); make demo does this for you"
 	@echo "make develop   also install the test tools; the other targets do this for you. EXTRAS=dev,camera adds OpenCV"
 	@echo "make clean     remove $(VENV) and caches"
@@ -61,12 +56,8 @@ install: $(INSTALLED)
 develop: $(DEVELOPED)
 
 define PREPARE_ENVIRONMENT
-	@$(PYTHON) $(SUITS) 2>/dev/null \
-	  || { echo "flockmq needs Python 3.11 to 3.14 with venv (Debian: python3-venv); call make PYTHON=python3.14, say"; exit 1; }
 	@echo "Installing into $(VENV); the first time this takes about a minute."
-	@# An environment keeps its Python, unless another one is named. Two in one folder would break it.
-	@{ $(BIN)/pip --version && { [ "$(origin PYTHON)" = file ] || [ "$$($(BIN)/python -VV)" = "$$($(PYTHON) -VV)" ]; }; } \
-	  >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
+	@tools/create_venv.sh $(VENV) $(PYTHON)
 	@$(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt --upgrade pip  # Python's takes twice as long
 endef
 
@@ -91,7 +82,6 @@ demo: $(INSTALLED)
 	$(BIN)/flockmq demo swarm $(OPTIONS)
 
 bench: develop
-	$(MAKE) compiled || echo "its rows are left out"
 	$(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[bench,camera]'
 	rm -rf bench-results && mkdir bench-results
 	for name in $(BENCHMARKS); do \
@@ -130,7 +120,7 @@ reference: develop
 # Versions stay as they are unless pyproject.toml or OPTIONS ask for others. It does not depend on `develop`, which
 # fails while the two files disagree. The extras that are left out have environments of their own, in tools/.
 lock:
-	[ -e $(BIN)/pip ] || $(PYTHON) -m venv $(VENV)
+	[ -e $(BIN)/pip ] || tools/create_venv.sh $(VENV) $(PYTHON)
 	$(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt uv
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --annotation-style line \
 	  $(addprefix --extra ,dev camera cut grpc bench fuzz browser) --group packaging \
@@ -181,22 +171,8 @@ coverage: develop
 arm64: develop
 	tools/check_arm64.sh
 
-compiled: develop
-	rm -rf .compiled && mkdir .compiled
-	HATCH_BUILD_HOOK_ENABLE_CUSTOM=true $(BIN)/pip wheel --quiet --disable-pip-version-check --no-deps -w .compiled .
-	$(BIN)/python -m zipfile -e .compiled/*.whl .compiled
-
-# That of $(VENV) is always among them.
-wheels: develop
-	@export PATH="$(abspath $(BIN)):$$PATH" HATCH_BUILD_HOOK_ENABLE_CUSTOM=true; built=; \
-	for python in python3.11 python3.12 python3.13 python3.14; do \
-	  headers=$$($$python -c 'import sysconfig; print(sysconfig.get_path("include"))' 2>/dev/null) || continue; \
-	  [ -e "$$headers/Python.h" ] || { echo "left out: $$python, whose headers are missing (Debian: $$python-dev)"; continue; }; \
-	  echo "building for $$python; this takes minutes"; \
-	  $(BIN)/pip --python "$$(command -v $$python)" wheel --quiet --disable-pip-version-check --no-deps -w dist . || exit 1; \
-	  built=yes; \
-	done; \
-	[ "$$built" ] || { echo "no wheel was built"; exit 1; }
+wheel: $(INSTALLED)
+	$(BIN)/pip wheel --quiet --disable-pip-version-check --no-deps -w dist .
 
 release: develop
 	$(BIN)/python -m tools.release
@@ -208,6 +184,6 @@ sweep-meshes sweep-devices sweep-lives sweep-loop:
 	$(BIN)/python -m sim $(filter-out --meshes,$(@:sweep-%=--%)) --sweep $(SWEEP_SECONDS) --seed $$(date +%s)
 
 clean:
-	rm -rf $(VENV) .venv-pytorch .venv-tflite .venv-triton .venv-upgrade
-	rm -rf .compiled .coverage-report .mypy_cache .ruff_cache .import_linter_cache .pytest_cache .hypothesis .fuzz *.egg-info
+	rm -rf $(VENV) $(VENV)-uv .venv-pytorch .venv-tflite .venv-triton .venv-upgrade
+	rm -rf .coverage-report .mypy_cache .ruff_cache .import_linter_cache .pytest_cache .hypothesis .fuzz *.egg-info
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -2,7 +2,7 @@
 #
 #     mosquitto_sub -p 1901 -v -t 'flock/v1/+/heartbeat/+'       and the dashboard at http://127.0.0.1:8101
 #
-# docs/guide/swarm.md has more commands. deploy/compose/ has another fleet, of road junctions.
+# docs/features/swarm-in-compose.md has more commands. deploy/compose/ has another fleet, of road junctions.
 
 name: flockmq-rovers            # the junctions' project is called flockmq, and has volumes with the same names
 

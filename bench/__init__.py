@@ -7,12 +7,7 @@
 
 import sys
 
-from bench.common.checkouts import MEASURED, import_path
+from bench.common.checkouts import import_path
 
 # An installed flockmq may be that of another checkout.
 sys.path[:0] = [folder for folder in map(str, import_path()) if folder not in sys.path]
-
-if (MEASURED / "agent/flockmq_agent/optional_table.py").exists():  # Only for 0.15.0
-    from bench.common.earlier_layout import EarlierLayout
-
-    sys.meta_path.insert(0, EarlierLayout())

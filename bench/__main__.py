@@ -68,7 +68,7 @@ REPLAYS: Final = ("tracker", "floor", "calibration", "frames")
 SPECIAL_OPTIONS: Final = {
     "data": (*REPLAYS, "shift"),
     "out": ("floor", "warehouse"),
-    "seed": ("floor", "shift"),
+    "seed": ("floor", "shift", "team"),
     "seconds": ("shift", "warehouse", "board", "rovers", "team"),
 }
 """By option: the benchmarks that take it."""
@@ -127,7 +127,11 @@ def main() -> int:
         metavar="FILE",
         help="for floor: a file for the objects; for warehouse: for the bytecodes",
     )
-    parser.add_argument("--seed", type=int, help="for floor and shift: decides noise; default 0")
+    parser.add_argument(
+        "--seed",
+        type=int,
+        help="for floor and shift: decides noise, default 0; for team: the only yard",
+    )
     parser.add_argument(
         "--seconds",
         type=float,

@@ -158,6 +158,10 @@ class Fleet:
         """Remove an obstacle; see `Device.remove_obstacle`."""
         self._operate("obstacle", obstacle, "remove")
 
+    def dismiss(self, target: str) -> None:
+        """Dismiss a target; see `Device.dismiss`."""
+        self._operate("obstacle", target, "dismiss")
+
     def add_to_count(self, name: str, amount: int = 1) -> None:
         """Add to a counter; see `Device.add_to_count`."""
         # A device that restarts may get a call twice.

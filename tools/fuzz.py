@@ -24,6 +24,7 @@ with atheris.instrument_imports(include=["flockmq_broker.mesh", "flockmq_broker.
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.mesh.wire import frame
     from flockmq_broker.mesh.wire.control import Hello, encode_control
+    from flockmq_broker.mesh.wire.releases import RELEASE
     from flockmq_broker.server.links import deflation
     from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
 
@@ -33,7 +34,7 @@ RAW = 255
 SECRET = bytes(range(SECRET_BYTES))
 ROUNDS_MAX = 64
 GOLDEN = Path(__file__).parents[1] / "tests/data/frames"
-HELLO = frame.encode_frame([encode_control(Hello(1, "b", 1, 0, 1, True, stamp=1))])
+HELLO = frame.encode_frame([encode_control(Hello(1, "b", 1, 0, 1, True, stamp=1, release=RELEASE))])
 
 
 def turn(mesh: Mesh, now_ns: int) -> None:

@@ -1,7 +1,7 @@
 """Releases the current version, and begins the next one: `make release`.
 
-The release gets a commit, a tag such as `v0.9.0`, and wheels in `dist/`. A second commit begins the next version, and
-lets the upgrade page and the tests start from the release. Nothing is pushed. If the wheels cannot be built,
+The release gets a commit, a tag such as `v0.9.0`, and a wheel in `dist/`. A second commit begins the next version, and
+lets the upgrade page and the tests start from the release. Nothing is pushed. If the wheel cannot be built,
 the repository stays as it was.
 """
 
@@ -39,7 +39,7 @@ class ReleaseError(Exception):
 
 
 def release(root: Path, build: Sequence[str], today: date) -> str:
-    """Release the repository in `root`, whose wheels the command `build` makes, and return the version."""
+    """Release the repository in `root`, whose wheel the command `build` makes, and return the version."""
     if _git(root, "status", "--porcelain"):
         raise ReleaseError("there are uncommitted changes; commit or remove them first")
     found = re.search(rf'VERSION: Final = "({_NUMBER})\.dev"', (root / _VERSION).read_text())
@@ -61,7 +61,7 @@ def release(root: Path, build: Sequence[str], today: date) -> str:
         _replace(root / _VERSION, f'"{version}.dev"', f'"{version}"')
         _replace(root / _CHANGELOG, _UNRELEASED, f"## {version}\n\nReleased on {today}.\n")
         if subprocess.run(build, cwd=root, check=False).returncode:
-            raise ReleaseError("the wheels could not be built; nothing was released")
+            raise ReleaseError("the wheel could not be built; nothing was released")
         _git(root, "commit", "--all", "--message", f"Release {version}")
     finally:
         _git(root, "checkout", "--", _VERSION, _CHANGELOG)  # undoes what was not committed
@@ -106,7 +106,7 @@ def _git(root: Path, *arguments: str) -> str:
 
 if __name__ == "__main__":
     try:
-        released = release(Path(__file__).parents[1], ["make", "wheels"], datetime.now(UTC).date())
+        released = release(Path(__file__).parents[1], ["make", "wheel"], datetime.now(UTC).date())
     except ReleaseError as error:
         sys.exit(f"make release: {error}")
-    print(f"released {released}, with wheels in dist/; publish it with `git push --follow-tags`")
+    print(f"released {released}, with a wheel in dist/; publish it with `git push --follow-tags`")

@@ -1,4 +1,4 @@
-# Builds the wheels for a tag of `make release`, and attaches them to a draft of the release.
+# Builds the wheel for a tag of `make release`, and attaches it to a draft of the release.
 name: release
 
 on:
@@ -9,33 +9,22 @@ permissions:
   contents: read
 
 jobs:
-  wheels:
-    strategy:
-      matrix:
-        # The oldest runners, since a wheel needs the glibc that it was built with, and Debian 12 has 2.36.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm]
-    runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+  wheel:
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: |
-            3.14
-            3.13
-            3.12
-            3.11
-      - run: make wheels PYTHON=python3.11
-      - name: Build the wheel without machine code, which suits every machine
-        run: .venv/bin/pip wheel --no-deps --wheel-dir dist .
-        if: matrix.runner == 'ubuntu-22.04'
+          python-version-file: .python-version
+      - run: make wheel
       - uses: actions/upload-artifact@v4
         with:
-          name: ${{ matrix.runner }}
+          name: wheel
           path: dist/*.whl
 
   draft:
-    needs: wheels
+    needs: wheel
     runs-on: ubuntu-latest
     permissions:
       contents: write

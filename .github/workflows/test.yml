@@ -27,6 +27,7 @@ jobs:
           - { check: test, python: "3.12" }
           - { check: test, python: "3.13" }
           - { check: test, python: "3.14" }
+          - { check: test-slow, python: "3.13" } # that of Raspberry Pi OS 13
           - { check: test-slow, python: "3.14" }
           - { check: test-demos, python: "3.14" }
     steps:
@@ -45,7 +46,22 @@ jobs:
       - run: make demo OPTIONS=--headless
         if: matrix.check == 'test-demos'
 
-  # Left out: the job above covers `oldest-python`, GitHub itself checks the `workflow`, and `arm64` needs Debian.
+  # Debian's Python is removed from this image, so make must download one.
+  only-newest-python:
+    runs-on: ubuntu-latest
+    container:
+      image: python:3.15
+      options: --init # reaps the processes that tests orphan
+    timeout-minutes: 45
+    steps:
+      - run: rm -f /usr/bin/python3* && git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - run: make demo OPTIONS=--headless
+      - run: make test
+
+  # Left out: the job `merge` covers `oldest-python`, GitHub itself checks the `workflow`, and `arm64` needs Debian.
   nightly:
     name: ${{ matrix.check }}
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -54,7 +70,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        check: [compose, upgrades, machine-code, tflite-runtime, oldest-opencv]
+        check: [compose, upgrades, tflite-runtime, oldest-opencv]
     steps:
       - uses: actions/checkout@v5
         with:

@@ -280,8 +280,15 @@ class BaseDevice(Startable):
         await self._operate("obstacle", obstacle, "report", report)
 
     async def remove_obstacle(self, obstacle: str) -> None:
-        """Remove an obstacle that was reported to this device, or take a shared one off every device's map."""
+        """Remove an obstacle that was reported to this device, or take a shared one or a target off every map."""
         await self._operate("obstacle", obstacle, "remove")
+
+    async def dismiss(self, target: str) -> None:
+        """Keep a target's class at its place from attracting any robot, until its record is removed.
+
+        The record is in the table `dismissed-targets`, under the target's id. Robots still brake for the object.
+        """
+        await self._operate("obstacle", target, "dismiss")
 
     async def add_to_count(self, name: str, amount: int = 1) -> None:
         """Add to a fleet-wide counter; a negative amount subtracts. The total is in `Snapshot.counts`."""

@@ -25,7 +25,7 @@ import aiomqtt
 
 from bench.brokers.raw_client import PACED_READ_BYTES, RawClient
 from bench.common.memory import memory_of
-from bench.common.processes import Processes, free_port
+from bench.common.processes import Processes, free_port, run_flockmq
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from flockmq_broker.mqtt import packets
@@ -199,6 +199,7 @@ async def _connections(processes: Processes, result: BenchResult, *, quick: bool
 async def _hung(processes: Processes, result: BenchResult, *, quick: bool) -> None:
     scans = round((2 if quick else 600) / _PERIOD_S)
     device = await _start(processes, "a", _ROBOT)
+    await run_flockmq("swarm", "go", "--port", str(device.port))
     hung = RawClient(device.amqtt_port, "hung")
     hung.subscribe(["#"], 0)
     delays_ms, memory_mb, fallbacks = [], [], 0

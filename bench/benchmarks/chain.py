@@ -27,7 +27,7 @@ from bench.common.figures import median, percentile, ratio
 from bench.common.processes import BenchFailed, Processes
 from bench.common.progress import in_parts, note_position
 from bench.common.result import BenchResult
-from bench.systems.flockmq import Flockmq, FlockmqCompiled
+from bench.systems.flockmq import Flockmq
 from bench.systems.mosquitto import Mosquitto
 from bench.systems.nats import Nats
 from bench.systems.timestamps import Timestamps
@@ -99,7 +99,6 @@ def systems() -> list[System]:
     """Return the systems that take part."""
     return [
         Flockmq(),
-        FlockmqCompiled(),
         Mosquitto(),
         Zenoh(),
         Nats(),
@@ -197,12 +196,9 @@ def _report(candidate: MeasuredSystem, result: BenchResult) -> None:
 
 def _compare(result: BenchResult) -> None:
     ours = result.systems.get("flockmq", {})
-    compiled = result.systems.get("flockmq, compiled", {})
     for peer in ("mosquitto", "zenoh"):
         other = _number(result.systems.get(peer, {}), "updates_per_s")
-        for prefix, row in (("", ours), ("compiled_", compiled)):
-            name = f"{prefix}updates_per_s_vs_{peer}"
-            result.ratios[name] = ratio(_number(row, "updates_per_s"), other)
+        result.ratios[f"updates_per_s_vs_{peer}"] = ratio(_number(ours, "updates_per_s"), other)
     theirs = result.systems.get("mosquitto", {})
     for rate in RATES:
         for name in ("p50", "p99"):

@@ -11,14 +11,12 @@ flockmq takes longer by what the hand-written programs leave out: checking and p
 the worker process that isolates the model's runtime, and the command's evidence and lease.
 
 No single function has more than a few per cent. Each step follows a pause, and takes about twice as long as in a loop.
-The compiled message path does not help at this rate: it receives a single message in 0.35 ms instead of 0.28 ms.
 """
 
 from __future__ import annotations
 
 import asyncio
 from bisect import bisect
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from bench.common.figures import median, percentile, ratio
@@ -27,7 +25,6 @@ from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.loop.roles import COMMAND_TOPIC
 from bench.loop.scene import ACCELERATIONS, COLUMNS, NEAREST, STEP_M, model_file
-from bench.systems.flockmq import FlockmqCompiled
 from bench.systems.mosquitto import Mosquitto, start_brokers
 from bench.systems.zenoh import Zenoh
 
@@ -40,7 +37,6 @@ if TYPE_CHECKING:
 __all__ = ["run"]
 
 ROLES: Final = "bench.loop.roles:"
-COMPILED: Final = FlockmqCompiled.name
 ROUNDS: Final = 5
 ROUND_S: Final = 12.0
 SETTLING_PROBES: Final = 10
@@ -60,11 +56,10 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     result, rounds, seconds = BenchResult("loop"), 1 if quick else ROUNDS, 3.0 if quick else ROUND_S
     starts: dict[str, Callable[[Processes], Awaitable[_Row]]] = {
         "flockmq": _start_flockmq,
-        COMPILED: partial(_start_flockmq, compiled=True),
         "zenoh": _start_zenoh,
         "mosquitto": _start_mosquitto,
     }
-    missing = {each.name: each.missing() for each in (FlockmqCompiled(), Zenoh(), Mosquitto())}
+    missing = {each.name: each.missing() for each in (Zenoh(), Mosquitto())}
     async with Processes() as processes:
         rows = {}
         for name, start in starts.items():
@@ -86,12 +81,10 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         if missed := len(all_ms) - len(came_ms):
             result.problems.append(f"{name}: {missed} sightings caused no command")
     by_hand = [figures[name] for name in ("zenoh", "mosquitto") if name in figures]
-    for name, prefix in (("flockmq", ""), (COMPILED, "compiled_")):
-        for figure in ("p50", "p99") if name in figures and by_hand else ():
-            fastest = min(each[f"{figure}_ms"] for each in by_hand)
-            result.ratios[f"{prefix}{figure}_vs_hand_written"] = ratio(
-                figures[name][f"{figure}_ms"], fastest
-            )
+    for figure in ("p50", "p99") if "flockmq" in figures and by_hand else ():
+        fastest = min(each[f"{figure}_ms"] for each in by_hand)
+        ours = figures["flockmq"][f"{figure}_ms"]
+        result.ratios[f"{figure}_vs_hand_written"] = ratio(ours, fastest)
     return result
 
 
@@ -112,7 +105,7 @@ async def _round(row: _Row, seconds: float) -> list[float | None]:
     return latencies
 
 
-async def _start_flockmq(processes: Processes, *, compiled: bool = False) -> _Row:
+async def _start_flockmq(processes: Processes) -> _Row:
     folder = processes.directory("model")
     await _pack(folder)
     devices: list[RoleProcess] = []
@@ -138,11 +131,12 @@ async def _start_flockmq(processes: Processes, *, compiled: bool = False) -> _Ro
             }
             config["command"] = [{"topic": COMMAND_TOPIC, "min": 0, "max": 100, "fallback": 0}]
         role = ROLES + "FlockmqDevice"
-        devices.append(await processes.start_role(name, role, compiled=compiled, config=config))
+        devices.append(await processes.start_role(name, role, config=config))
     port = devices[-1].opened
     await run_flockmq(
         "model", "publish", str(folder / "speed-1"), "--port", str(port), "--wait-for", "1"
     )
+    await run_flockmq("swarm", "go", "--port", str(port))
     return _Row(devices, await processes.start_role("motor", ROLES + "Motor", at={"port": port}))
 
 

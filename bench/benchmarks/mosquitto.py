@@ -2,7 +2,7 @@
 
 - `mosquitto` has publishers at QoS 1 and full speed, each with a subscriber of its own.
 - `clients` uses paho and Mosquitto's own clients, at one broker and across three in a row, where Mosquitto bridges.
-- `broker` and `mqtt5` use minimal clients, so that the broker sets the pace. `broker` includes amqtt and machine code.
+- `broker` and `mqtt5` use minimal clients, so that the broker sets the pace. `broker` includes amqtt.
 
 Payloads have 120 to 130 bytes. A device is `flockmq run` with default settings, so it syncs its disk before it
 acknowledges; put the directory for temporary files on a real disk. Mosquitto has no persistence and no queue limits.
@@ -54,7 +54,7 @@ class Row(NamedTuple):
 
 _THREE: Final = Setup(length=3)
 _BOTH_PORTS: Final = ("flockmq", AMQTT_PORT, "mosquitto")
-_ALL: Final = ("flockmq", "mosquitto", "amqtt", "flockmq, compiled")
+_ALL: Final = ("flockmq", "mosquitto", "amqtt")
 _MQTT5: Final = partial(raw_client, mqtt5=True)
 SUITES: Final = {
     "mosquitto": {

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final
 import aiomqtt
 
 from bench.cameras.film import FRAMES, write_film
-from bench.common.processes import BenchFailed, Processes, free_port
+from bench.common.processes import BenchFailed, Processes, free_port, run_flockmq
 from bench.common.procfs import family
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
@@ -40,8 +40,6 @@ if TYPE_CHECKING:
 __all__ = ["run"]
 
 PICTURE_TOPIC: Final = "local/flockmq/picture"
-REQUEST_S: Final = 3.0
-"""Only for 0.15.0: it keeps encoding frames for this long after the recorder has gone."""
 FRAMES_PER_S: Final = 20
 TURNS: Final = 10
 WARM_UP_FRAMES: Final = 5
@@ -91,6 +89,7 @@ async def _measure_recording(
     folder = processes.directory("recorded")
     _write_files(folder, "float32")
     _, port = await _start_car(processes, folder)
+    await run_flockmq("swarm", "go", "--port", str(port))
     link = TcpProxy(port)
     await link.start()
     alone: list[tuple[float, float]] = []
@@ -105,7 +104,6 @@ async def _measure_recording(
                 bits_per_s.append(
                     8 * (link.carried_bytes - before_bytes) / (time.monotonic() - before_s)
                 )
-            await asyncio.sleep(REQUEST_S)
     finally:
         await link.close()
     alone_ms, recorded_ms = (median(ms for ms, _ in each) for each in (alone, recorded))
@@ -154,6 +152,7 @@ async def _medians_ms(
     device: list[tuple[float, float]] = []
     plain: list[float] = []
     for _ in range(turns):
+        await run_flockmq("swarm", "go", "--port", str(port))  # a freeze ends the car's permit
         device += (await _device_ms(port, frames))[WARM_UP_FRAMES:]
         members = family({pid})[pid]
         try:

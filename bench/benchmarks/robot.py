@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bench.common.checkouts import ROOT
 from bench.common.figures import median, percentile
-from bench.common.processes import BenchFailed, Processes
+from bench.common.processes import BenchFailed, Processes, run_flockmq
 from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.loop.robot_roles import ROUND_S, STEP_M
-from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of, make_fleet
 
 if TYPE_CHECKING:
     from bench.common.processes import RoleProcess
@@ -93,4 +93,6 @@ async def _start(processes: Processes, robot: dict[str, Any]) -> list[RoleProces
         role = "bench.loop.robot_roles:RobotsDevice"
         devices.append(await processes.start_role(name, role, config=config, sensors=sensors))
         neighbours = [{"name": name, "host": "127.0.0.1", "port": devices[-1].opened[1]}]
+    desk, port = str(identity_of(fleet, DESK)), str(devices[-1].opened[1])
+    await run_flockmq("swarm", "go", "--host", "127.0.0.1", "--port", port, "--identity", desk)
     return devices

@@ -1,19 +1,21 @@
-"""`team`: the five rovers of `deploy/team`, beside the same rovers written by hand (`bench/team/plain.py`).
+"""`team`: the rovers of `deploy/team` collect litter, and a team with named samples is timed.
 
-Scores come from virtual time, on the same fields for every system. There, `flockmq` is the folder's agent on whole
-devices, and `tcp` is the hand-written rover on the same modelled links, as zenoh's peers would use them. With `perfect`
-its messages arrive at once, and with `none` never. A row that ends in `-loss` loses 10 % of its packets.
+Scores come from virtual time, in the same yards for every system. `flockmq` is the folder's agent, config file and
+model on whole devices, and `flockmq-loss` loses 10 % of its packets. `perfect` and `none` are the same agent and model
+with ideal maps (`bench/team/ideal.py`), which the rovers share at once, or not at all. `--seed` runs only that yard.
 
-The rows that end in `-real` run real processes in network namespaces, with mutual TLS. They give the time from a pose
-to the motors, and the CPU time of all of a rover's processes.
+The rows that end in `-real` run real processes in network namespaces, with mutual TLS (`bench/team/real.py`). They give
+the time from a pose to the motors, and the CPU time of all of a rover's processes and of its agent alone.
+`released-real` runs the last release's agent and `rover_control` on today's devices, and `zenoh-real` the same rovers
+written by hand (`bench/team/plain.py`).
 """
 
 from __future__ import annotations
 
 import asyncio
-from functools import partial
+import os
 from statistics import fmean
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from bench.common.figures import ratio
 from bench.common.processes import BenchFailed, Processes
@@ -23,58 +25,85 @@ from bench.rovers import lab
 from bench.rovers.delays import LOSS_PERCENT
 from bench.systems.zenoh import Zenoh
 
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
 __all__ = ["ROWS", "run"]
 
 ROWS: Final = (
-    "perfect", "none", "flockmq", "tcp", "flockmq-loss", "tcp-loss", "flockmq-real", "zenoh-real",
+    "perfect", "none", "flockmq", "flockmq-loss", "flockmq-real", "released-real", "zenoh-real",
 )  # fmt: skip
-SEEDS: Final = (1, 2, 3, 4, 5)
-VIRTUAL_S: Final = 90.0
+SEEDS: Final = range(1, 11)
+VIRTUAL_S: Final = 240.0
+"""The longest run. A team that shares its work finishes in about a minute."""
 REAL_S: Final = 30.0
 WARM_S: Final = 10.0
 QUICK_S: Final = 5.0
 
 
 async def run(
-    *, quick: bool = False, only: list[str] | None = None, seconds: float | None = None
+    *,
+    quick: bool = False,
+    only: list[str] | None = None,
+    seconds: float | None = None,
+    seed: int | None = None,
 ) -> BenchResult:
     """Measure all rows, or those in `only`."""
     if unknown := set(only or ()) - set(ROWS):
         raise BenchFailed(f"{min(unknown)} is not a row; choose from {', '.join(ROWS)}")
-    result, samples = BenchResult("team"), {}
+    result, found = BenchResult("team"), {}
     seconds = seconds or (QUICK_S if quick else None)
+    seeds = SEEDS[: 1 if quick else None] if seed is None else [seed]
     for row in in_parts([each for each in ROWS if each in (only or ROWS)]):
         system, _, variant = row.partition("-")
         if variant != "real":
             loss = LOSS_PERCENT / 100 if variant else 0
-            measure = partial(
-                _measure, is_real=False, system=system, loss=loss, seconds=seconds or VIRTUAL_S
-            )
-            # On virtual time, the runs cannot disturb each other.
-            runs = await asyncio.gather(
-                *(measure(seed=seed) for seed in SEEDS[: 1 if quick else None])
-            )
-            means = {figure: fmean(each[figure] for each in runs) for figure in runs[0]}
-            scores, samples[row] = (
-                [each["samples_per_min"] for each in runs],
-                means["samples_per_min"],
-            )
-            result.add(row, **means, worst_seed_per_min=min(scores), best_seed_per_min=max(scores))
+            found[row] = await _score(seeds, system=system, loss=loss, seconds=seconds or VIRTUAL_S)
         elif reason := lab.missing() or (system == "zenoh" and Zenoh().missing()):
             result.add(row, to_motors_p50_ms=reason)
+            continue
         else:
             warm_s = 0 if quick else WARM_S
-            result.add(
-                row,
-                **await _measure(
-                    is_real=True, system=system, warm_s=warm_s, seconds=seconds or REAL_S
-                ),
+            found[row] = await _measure(
+                is_real=True, system=system, warm_s=warm_s, seconds=seconds or REAL_S
             )
+        result.add(row, **found[row])
+
+    def of(row: str, figure: str) -> float | None:
+        return found.get(row, {}).get(figure)
+
+    perfect = of("perfect", "pieces_per_min")
     result.ratios = {
-        "samples_vs_perfect": ratio(samples.get("flockmq"), samples.get("perfect")),
-        "lossy_samples_vs_perfect": ratio(samples.get("flockmq-loss"), samples.get("perfect")),
+        "pieces_vs_perfect": ratio(of("flockmq", "pieces_per_min"), perfect),
+        "lossy_pieces_vs_perfect": ratio(of("flockmq-loss", "pieces_per_min"), perfect),
+        "avoidable_wasted_picks": of("flockmq", "avoidable_wasted_picks"),
+        "never_collected": of("flockmq", "never_collected"),
+        "driven_vs_no_sharing": ratio(of("flockmq", "driven_m"), of("none", "driven_m")),
+        "agent_cpu_vs_released": ratio(
+            of("flockmq-real", "agent_cpu_percent"), of("released-real", "agent_cpu_percent")
+        ),
     }
     return result
+
+
+async def _score(seeds: Iterable[int], **settings: Any) -> dict[str, float]:
+    """Return the means over some yards, and the range of the rates."""
+    cores = asyncio.Semaphore(
+        os.cpu_count() or 1
+    )  # on virtual time, runs cannot disturb each other
+
+    async def measure(seed: int) -> dict[str, float]:
+        async with cores:
+            return await _measure(is_real=False, seed=seed, **settings)
+
+    runs = await asyncio.gather(*map(measure, seeds))
+    rates = [each["pieces_per_min"] for each in runs]
+    means = {figure: fmean(each[figure] for each in runs) for figure in runs[0]}
+    return means | {
+        "yards": len(runs),
+        "worst_seed_per_min": min(rates),
+        "best_seed_per_min": max(rates),
+    }
 
 
 async def _measure(**settings: Any) -> dict[str, float]:

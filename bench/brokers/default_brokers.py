@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import aiomqtt
 
 from bench.brokers.brokers import start_mosquitto
-from bench.common.compiled import missing
 from bench.common.machine import version_of
 from bench.common.processes import BenchFailed, Processes, free_port, program
 
@@ -92,8 +91,6 @@ async def start_brokers(processes: Processes, system: str, setup: Setup) -> Ends
         case "amqtt":
             port = (await processes.start_role(system, "bench.brokers.brokers:AmqttBroker")).opened
             return Ends(port, port, 0, 0)
-        case "flockmq, compiled":
-            return missing() or await _flockmq(processes, setup, compiled=True)
     return await _flockmq(processes, setup, at_amqtt=system == AMQTT_PORT)
 
 
@@ -158,9 +155,7 @@ async def _nats(processes: Processes) -> Ends | str:
     return await _row(1, start)
 
 
-async def _flockmq(
-    processes: Processes, setup: Setup, *, compiled: bool = False, at_amqtt: bool = False
-) -> Ends:
+async def _flockmq(processes: Processes, setup: Setup, *, at_amqtt: bool = False) -> Ends:
     async def start(name: str, port: int, websocket_port: int, to: int) -> None:
         config = processes.directory(f"flockmq-{name}") / "device.toml"
         text = _DEVICE.format(
@@ -173,6 +168,6 @@ async def _flockmq(
         before = _NAMES[_NAMES.index(name) - 1]
         config.write_text(text + (_NEIGHBOUR.format(name=before, to=to) if to else ""))
         command = [sys.executable, "-P", "-m", "flockmq", "run", "--config", str(config)]
-        await processes.start_program(f"flockmq-{name}", command, port, compiled=compiled)
+        await processes.start_program(f"flockmq-{name}", command, port)
 
     return await _row(setup.length, start)

@@ -9,11 +9,13 @@ import os
 from pathlib import Path
 from typing import Final
 
-__all__ = ["MEASURED", "ROOT", "VARIABLE", "import_path"]
+__all__ = ["ROOT", "SOURCE", "VARIABLE", "import_path"]
 
 VARIABLE: Final = "FLOCKMQ_BENCH_CHECKOUT"
 ROOT: Final = Path(__file__).parents[2]
 """The folder from which the benchmarks are imported."""
+SOURCE: Final = Path(__file__).resolve().parents[2]
+"""Their checkout, with its other files and its history. Under `--against`, `ROOT` has only links into it."""
 MEASURED: Final = Path(os.environ.get(VARIABLE) or ROOT)
 
 

@@ -24,7 +24,6 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from bench.common.checkouts import import_path
-from bench.common.compiled import COMPILED
 from bench.common.procfs import cpu_s, family
 from flockmq_broker.base.runtime.completion import run_to_completion
 
@@ -66,9 +65,9 @@ def program(name: str) -> str | None:
     return shutil.which(name) or shutil.which(name, path="/usr/sbin:/usr/local/sbin")
 
 
-def _environment(*, compiled: bool = False) -> dict[str, str]:
+def _environment() -> dict[str, str]:
     """Return the environment in which Python imports the measured checkout, and orders its sets alike in each run."""
-    path = os.pathsep.join(map(str, [COMPILED] * compiled + import_path()))
+    path = os.pathsep.join(map(str, import_path()))
     return os.environ | {"PYTHONPATH": path, "PYTHONSAFEPATH": "1", "PYTHONHASHSEED": "0"}
 
 
@@ -174,10 +173,8 @@ class Processes:
         path.mkdir()
         return path
 
-    async def start_role(
-        self, name: str, module: str, *, compiled: bool = False, **settings: Any
-    ) -> RoleProcess:
-        """Start a role (`module:Class`) and return when it is ready; `compiled` uses `bench.common.compiled`.
+    async def start_role(self, name: str, module: str, **settings: Any) -> RoleProcess:
+        """Start a role (`module:Class`) and return when it is ready.
 
         Raises:
             BenchFailed: It could not start.
@@ -187,22 +184,19 @@ class Processes:
             [sys.executable, "-m", "bench.common.role", module],
             log,
             asyncio.subprocess.PIPE,
-            compiled=compiled,
         )
         role = RoleProcess(name, process, log, timed=self._timed)
         role.opened = await role.ask("open", **settings)
         return role
 
-    async def start_program(
-        self, name: str, command: list[str], port: int, *, compiled: bool = False
-    ) -> int:
-        """Start a program and return its process id when it listens on `port`; `compiled` is as for roles.
+    async def start_program(self, name: str, command: list[str], port: int) -> int:
+        """Start a program and return its process id when it listens on `port`.
 
         Raises:
             BenchFailed: It does not listen in time.
         """
         log = self.directory(name) / "log"
-        process = await self._spawn(command, log, asyncio.subprocess.DEVNULL, compiled=compiled)
+        process = await self._spawn(command, log, asyncio.subprocess.DEVNULL)
         deadline = asyncio.get_running_loop().time() + LISTEN_S
         while True:
             with contextlib.suppress(OSError):
@@ -264,9 +258,7 @@ class Processes:
                 os.killpg(process.pid, signal.SIGKILL)
             await process.wait()
 
-    async def _spawn(
-        self, command: list[str], log: Path, stdin: int, *, compiled: bool = False
-    ) -> asyncio.subprocess.Process:
+    async def _spawn(self, command: list[str], log: Path, stdin: int) -> asyncio.subprocess.Process:
         with log.open("ab") as errors:
             start = asyncio.create_subprocess_exec(
                 *command,
@@ -275,7 +267,7 @@ class Processes:
                 stderr=errors,
                 start_new_session=True,
                 limit=LINE_BYTES_MAX,
-                env=_environment(compiled=compiled),
+                env=_environment(),
             )
             # If the start itself were cancelled, uvloop would kill the process without waiting for its end.
             process = await run_to_completion(start, discard=self._processes.append)

@@ -60,10 +60,14 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         ),
     },
     "team": {
-        "samples_vs_perfect": RatioTarget(
-            "samples a minute, over those with perfect sharing", 0.95, at_least=True
+        "pieces_vs_perfect": RatioTarget(
+            "pieces a minute, over those with perfect sharing", 0.95, at_least=True
         ),
-        "lossy_samples_vs_perfect": RatioTarget("the same at 10 % packet loss", 0.9, at_least=True),
+        "lossy_pieces_vs_perfect": RatioTarget("the same at 10 % packet loss", 0.9, at_least=True),
+        "avoidable_wasted_picks": RatioTarget("avoidable wasted picks for 24 pieces", 2),
+        "never_collected": RatioTarget("pieces that are never collected", 0.5),
+        "driven_vs_no_sharing": RatioTarget("distance driven, over that without sharing", 0.6),
+        "agent_cpu_vs_released": RatioTarget("the agent's CPU time, over that of 0.16.0", 0.35),
     },
     "swarm": {
         "p50_ms": RatioTarget(

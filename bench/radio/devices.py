@@ -155,6 +155,8 @@ class FlockmqRobot(Robot):
             MqttTransport(self._device.port, "log", lambda _, payload: self._log.add(payload)),
         ]
         await self._device.linked("camera")
+        desk = identity_of(Path(settings["fleet"]), DESK)
+        await run_flockmq("swarm", "go", "--identity", str(desk))
 
     def _on_command(self, _topic: str, payload: bytes) -> None:
         # A result without the marker counts as one from the first scan, and so as unsafe.

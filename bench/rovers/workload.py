@@ -71,7 +71,9 @@ def publishes(rover: int) -> Iterator[Publish]:
             yield Publish(at_s, f"{OPERATIONS}/agent/driver/heartbeat", b"")
         if step % 2 == 0:
             spot = home + cmath.rect(3, at_s / 4)
-            pose = _json(x_m=spot.real, y_m=spot.imag, heading_rad=at_s / 4 % math.tau)
+            pose = _json(
+                x_m=spot.real, y_m=spot.imag, heading_rad=(at_s / 4 + math.pi / 2) % math.tau
+            )
             yield Publish(at_s, f"flock/v1/{SITE}/sensor/{name_of(rover)}/pose", pose)
         if step % REPORT_STEPS == 0:
             yield _report(at_s, MOVING, complex(rocks[0].real, home.imag + step / 20))

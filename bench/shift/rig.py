@@ -94,7 +94,7 @@ class _Robot:
             if question == "standstill":  # as an operator would
                 await device.publish(RELEASE_TOPIC, "now")
         pose = self.real.vehicle.pose
-        reading = dict(zip(("x_m", "y_m", "heading_rad"), pose, strict=True))
+        reading = dict(zip(("x_m", "y_m", "heading_rad"), pose, strict=True), battery=80)
         await device.publish(f"flock/v1/home/sensor/{self.name}/pose", json.dumps(reading))
         self.real.checker.hear_pose(at_s, at_s)
         if scanner := self.tables["floor"].get("observers", {}).get(SCANNER):

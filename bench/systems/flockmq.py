@@ -9,7 +9,6 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from bench.common.compiled import missing
 from bench.common.node_role import NodeRole
 from bench.common.obstacle_updates import OBSERVER
 from bench.systems.publisher_and_reducer import BATCH, WINDOW, PublisherRole, ReducerRole
@@ -25,7 +24,6 @@ if TYPE_CHECKING:
 __all__ = [
     "PLAIN",
     "Flockmq",
-    "FlockmqCompiled",
     "FlockmqPublisher",
     "FlockmqReducer",
     "FlockmqRelay",
@@ -88,8 +86,6 @@ async def start_row(
     far: str,
     ends: dict[str, str],
     security: str = PLAIN,
-    *,
-    compiled: bool = False,
 ) -> tuple[RoleProcess, RoleProcess, RoleProcess]:
     """Start three devices in a row and return when they are linked; `ends` are settings of the outer two."""
     fleet = processes.directory("fleet")
@@ -106,7 +102,6 @@ async def start_row(
         return await processes.start_role(
             f"flockmq-{name}",
             _MODULE + kind,
-            compiled=compiled,
             device=name,
             state=str(processes.directory(name)),
             neighbours=to,
@@ -141,26 +136,5 @@ class Flockmq:
         ends = {"timestamps": str(timestamps)}
         a, _, c = await start_row(
             processes, "FlockmqPublisher", "FlockmqReducer", ends, self._security
-        )
-        return Row(near=a, far=c)
-
-
-class FlockmqCompiled:
-    """flockmq's row of a benchmark, with the message path compiled to machine code."""
-
-    name = "flockmq, compiled"
-
-    def missing(self) -> str | None:
-        """Return why the compiled version is missing, or None."""
-        return missing()
-
-    async def start(self, processes: Processes, timestamps: Path) -> Row:
-        """Start three devices in a row."""
-        a, _, c = await start_row(
-            processes,
-            "FlockmqPublisher",
-            "FlockmqReducer",
-            {"timestamps": str(timestamps)},
-            compiled=True,
         )
         return Row(near=a, far=c)

@@ -3,31 +3,35 @@
 from __future__ import annotations
 
 import importlib.util
-import sys
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from bench.common.checkouts import ROOT
+import onnxruntime
 
-__all__ = ["FOLDER", "MODEL_FILE", "ROVERS", "STEP_S", "load"]
+from bench.common.checkouts import SOURCE
 
-FOLDER: Final = ROOT / "deploy" / "team"
-MODEL_FILE: Final = FOLDER / "drive-1.onnx"
-ROVERS: Final = 5
+if TYPE_CHECKING:
+    from pathlib import Path
+
+__all__ = ["FOLDER", "MODEL_FILE", "STEP_S", "load", "load_model"]
+
+FOLDER: Final = SOURCE / "deploy" / "team"
+MODEL_FILE: Final = "drive-1.onnx"
 STEP_S: Final = 0.1
 """The time between a rover's poses, as in its agent."""
 
 
-def load(name: str) -> Any:
-    """Return a new copy of one of the folder's modules, so that each rover has its own variables."""
-    spec = importlib.util.spec_from_file_location(name, FOLDER / f"{name}.py")
+def load(name: str, folder: Path = FOLDER) -> Any:
+    """Return one of a folder's modules."""
+    spec = importlib.util.spec_from_file_location(name, folder / f"{name}.py")
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
-    beside = {"hardware": load("hardware")} if name == "agent" else {}
-    sys.modules.update(beside)
-    try:
-        spec.loader.exec_module(module)
-    finally:
-        for each in beside:
-            del sys.modules[each]
+    spec.loader.exec_module(module)
     return module
+
+
+def load_model(folder: Path = FOLDER) -> onnxruntime.InferenceSession:
+    """Return a folder's model, which runs in the calling thread."""
+    options = onnxruntime.SessionOptions()
+    options.intra_op_num_threads = 1
+    return onnxruntime.InferenceSession(folder / MODEL_FILE, options)

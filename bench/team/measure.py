@@ -21,7 +21,7 @@ def main(*, is_real: bool, folder: str, **settings: Any) -> dict[str, float]:
     """Return the figures of a run."""
     if is_real:
         return asyncio.run(real.measure(**settings))
-    return virtual.score(folder=Path(folder), **settings)
+    return virtual.measure(folder=Path(folder), **settings)
 
 
 if __name__ == "__main__":

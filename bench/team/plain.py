@@ -1,4 +1,4 @@
-"""A rover of the team without flockmq. It has the same model and the same rules, and shares its state by hand.
+"""A rover for named samples without flockmq. It has the same model and rules, and shares its state by hand.
 
 Each step sends one message to all others: the pose with its claim, and the samples that the rover has found or
 finished since the last one. The first claim of a sample wins, and a claim lapses with its pose. The transport must be
@@ -12,12 +12,12 @@ import json
 from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
-import onnxruntime
 
-from bench.team.folder import MODEL_FILE
+from bench.team.folder import load, load_model
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
 __all__ = ["PlainRover"]
 
@@ -26,13 +26,11 @@ ROWS: Final = 3
 
 
 class PlainRover:
-    """One rover. `hardware` is its `Rover`, and `send` gives a message to all others."""
+    """One rover. `folder` has its hardware and its model, and `send` gives a message to all others."""
 
-    def __init__(self, name: str, hardware: Any, send: Callable[[bytes], None]) -> None:
-        self._name, self._hardware, self._send = name, hardware, send
-        options = onnxruntime.SessionOptions()
-        options.intra_op_num_threads = 1
-        self._model = onnxruntime.InferenceSession(MODEL_FILE, options)
+    def __init__(self, name: str, folder: Path, send: Callable[[bytes], None]) -> None:
+        self._name, self._send = name, send
+        self._hardware, self._model = load("hardware", folder).Rover(name), load_model(folder)
         self._poses: dict[str, dict[str, Any]] = {}
         self._samples: dict[str, complex] = {}
         self._finished: set[str] = set()

@@ -1,44 +1,47 @@
-"""Runs the team on virtual time: its own agent on whole devices, or the plain rovers with some way of sharing."""
+"""Runs the team in its yard on virtual time: on whole devices, or with ideal maps."""
 
 from __future__ import annotations
 
 import asyncio
-from contextvars import copy_context
+import json
+import random
 from functools import partial
-from itertools import permutations
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 
-import aiomqtt
-
-from bench.rovers.radio import Radio
+from bench.rovers.radio import draw_delay_s
 from bench.rovers.row import Row
 from bench.rovers.virtual_devices import VirtualDevices
-from bench.rovers.workload import name_of
 from bench.swarm.roles import SITE
-from bench.team.folder import FOLDER, MODEL_FILE, ROVERS, load
-from bench.team.plain import PlainRover
-from bench.team.score import ScoredField
+from bench.team.folder import FOLDER, MODEL_FILE
+from bench.team.ideal import IdealMap, IdealRover
+from bench.team.rover import VirtualRover
+from bench.team.score import ROVERS, new_yard, score
 from flockmq import testing
+from flockmq_agent.core.config.device_config import Config
+from flockmq_broker.services.datagrams.sockets import DatagramSocket
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from contextlib import AbstractContextManager
+    from contextvars import Context
     from pathlib import Path
 
     from flockmq import Device
+    from flockmq_broker.mesh.link.datagram_channel import Datagram
+    from rover_control.report import Message
 
-__all__ = ["score"]
+__all__ = ["measure"]
 
 
-def score(system: str, seed: int, loss: float, seconds: float, folder: Path) -> dict[str, float]:
+def measure(system: str, seed: int, loss: float, seconds: float, folder: Path) -> dict[str, float]:
     """Return the figures of one run. Devices go on running, so the process should end after one of flockmq."""
     if system != "flockmq":
-        return testing.run(
-            _score_plain(system, seed, loss, seconds), timeout=2 * seconds, seed=seed
-        )
-    row = Row.parse(f"virtual-{ROVERS}")
-    fleet = VirtualDevices(row, folder, FOLDER / "rover.toml", MODEL_FILE)
-    return fleet.run(_score_flockmq(fleet, seed, loss, seconds))
+        return testing.run(_score_ideal(system, seed, seconds), timeout=2 * seconds, seed=seed)
+    row = Row.parse(f"virtual-{len(ROVERS)}")
+    fleet = VirtualDevices(row, folder, FOLDER / "rover.toml", FOLDER / MODEL_FILE)
+    # These devices have no swarm folder, without which they would forget the rover at the dock.
+    with patch.object(Config, "keeps_lost_robots", new=True):
+        return fleet.run(_score_flockmq(fleet, seed, loss, seconds))
 
 
 async def _score_flockmq(
@@ -46,79 +49,56 @@ async def _score_flockmq(
 ) -> dict[str, float]:
     await fleet.start()
     fleet.set_loss(loss)
-    field, agents = ScoredField(seed), [load("agent") for _ in range(ROVERS)]
-    async with asyncio.TaskGroup() as group:
-        tasks = [
-            group.create_task(
-                _run_agent(agent, fleet.devices[rover], field, rover),
-                context=fleet.contexts[rover].copy(),
+    yard = new_yard(seed)
+
+    async def run(device: Device, context: Context) -> None:
+        await asyncio.create_task(_run_rover(device, yard), context=context.copy())
+
+    rovers = {
+        device.node.device: partial(run, device, context)
+        for device, context in zip(fleet.devices, fleet.contexts, strict=True)
+    }
+    with _datagrams_by_radio(loss, random.Random(seed)):
+        return await score(yard, rovers, seed, seconds)
+
+
+def _datagrams_by_radio(loss: float, chance: random.Random) -> AbstractContextManager[object]:
+    """Lose and delay datagrams like the packets of the links. Otherwise the loopback would deliver them all at once."""
+    send, loop = DatagramSocket.send, asyncio.get_running_loop()
+
+    def send_by_radio(udp: DatagramSocket, datagram: Datagram) -> None:
+        if chance.random() >= loss:
+            loop.call_later(draw_delay_s(chance), send, udp, datagram)
+
+    return patch.object(DatagramSocket, "send", send_by_radio)
+
+
+async def _run_rover(device: Device, yard: Any) -> None:
+    """Connect an agent to its device. Cancelling this stops both."""
+
+    def send(messages: list[Message]) -> None:
+        for message in messages:
+            device.node.ingress.client_publish(
+                message.topic, message.payload, 0, retained=message.retain
             )
-            for rover, agent in enumerate(agents)
-        ]
-        await asyncio.sleep(0)  # the rovers appear on the field
-        figures = await field.score(lambda: [agent.goal["claim"] for agent in agents], seconds)
-        for task in tasks:
-            task.cancel()
-    return figures
+
+    async def follow_model() -> None:
+        async with device.messages(f"flock/v1/{SITE}/inference/{rover.name}/+") as results:
+            async for each in results:
+                rover.take(json.loads(each.payload))
+
+    rover = VirtualRover(device.node.device, yard, SITE, send)
+    try:
+        await asyncio.gather(follow_model(), rover.run())
+    finally:
+        await device.stop()
 
 
-async def _run_agent(agent: Any, device: Device, field: ScoredField, rover: int) -> None:
-    """Run the functions of agent.py, with calls in place of its socket and its threads."""
-    hardware, name = field.hardware(rover), name_of(rover)
-
-    async def publish(topic: str, payload: str = "") -> None:
-        device.node.ingress.client_publish(topic, payload.encode(), 0, retained=False)
-
-    async def results() -> AsyncIterator[Any]:
-        async with device.messages(f"flock/v1/{SITE}/inference/{name}/{agent.MODEL}") as stream:
-            async for each in stream:
-                yield SimpleNamespace(
-                    topic=aiomqtt.Topic(each.topic), payload=each.payload, retain=False
-                )
-
-    async def read(sensor: Callable[[], Any]) -> Any:
-        return sensor()
-
-    async def step() -> None:
-        await agent.report_samples(mqtt, control)
-        await agent.step(mqtt, control, f"flock/v1/{SITE}/sensor/{name}")
-
-    mqtt = SimpleNamespace(publish=publish, messages=results())
-    control = SimpleNamespace(rover=hardware, drive=hardware.drive, read=read, hangs=lambda: False)
-    await asyncio.gather(agent.follow_model(mqtt, control), field.repeat(step))
-
-
-async def _score_plain(system: str, seed: int, loss: float, seconds: float) -> dict[str, float]:
-    field, now_s = ScoredField(seed), asyncio.get_running_loop().time
-    links: list[list[Callable[[bytes], None]]] = [[] for _ in range(ROVERS)]
-
-    def send(sender: int, payload: bytes) -> None:
-        for link in links[sender]:
-            link(payload)
-
-    async def step(rover: PlainRover) -> None:
-        rover.step(now_s())
-
-    rovers = [
-        PlainRover(name_of(at), field.hardware(at), partial(send, at)) for at in range(ROVERS)
-    ]
-    for sender, receiver in permutations(range(ROVERS), 2) if system != "none" else ():
-        receive = rovers[receiver].receive
-        links[sender].append(
-            receive if system == "perfect" else _tcp((sender, receiver), loss, receive)
-        )
-    async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(field.repeat(partial(step, rover))) for rover in rovers]
-        figures = await field.score(lambda: [rover.claim for rover in rovers], seconds)
-        for task in tasks:
-            task.cancel()
-    return figures
-
-
-def _tcp(
-    ends: tuple[int, int], loss: float, receive: Callable[[bytes], None]
-) -> Callable[[bytes], None]:
-    """Return the sending end of a link like those of the devices."""
-    radio = Radio(ends, copy_context(), [])
-    radio.loss, radio.receive = loss, receive
-    return lambda payload: radio.send([payload])
+async def _score_ideal(system: str, seed: int, seconds: float) -> dict[str, float]:
+    yard, shared = new_yard(seed), IdealMap()
+    poses: dict[str, dict[str, Any]] = {}
+    rovers = {
+        name: IdealRover(name, yard, shared if system == "perfect" else IdealMap(), poses).rover.run
+        for name in ROVERS
+    }
+    return await score(yard, rovers, seed, seconds)

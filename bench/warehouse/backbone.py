@@ -22,6 +22,7 @@ from flockmq_broker.mesh.link.peer_mutes import RENEW_MS, PeerMutes, mute_key
 from flockmq_broker.mesh.wire import control, frame
 from flockmq_broker.mesh.wire.fanout import has_limited_fanout
 from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.mesh.wire.releases import RELEASE
 from flockmq_broker.security.signing.strength import TagStrength
 
 if TYPE_CHECKING:
@@ -63,7 +64,15 @@ class Backbone:
         node.links.link_attached(NAME, pipe)
         clock, stamp = time.time_ns() // 10**6 << 16, time.monotonic_ns()
         hello = control.Hello(
-            frame.PROTOCOL, NAME, 1, 0, clock, heard=True, unpacks=True, stamp=stamp
+            frame.PROTOCOL,
+            NAME,
+            1,
+            0,
+            clock,
+            heard=True,
+            unpacks=True,
+            stamp=stamp,
+            release=RELEASE,
         )
         if listens:
             # Its name makes it the root of all listeners.

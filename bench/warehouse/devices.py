@@ -48,7 +48,12 @@ RECOMMENDED: Final = tomllib.loads(
 )
 RECOMMENDED_FALLBACK: Final = RECOMMENDED["command"][0]["fallback"]
 INPUTS: Final = {
-    "near": {"nearest": 4, "kinds": ["person"], "of": ["distance", "x", "y", "vx", "vy"]},
+    "near": {
+        "nearest": 4,
+        "kinds": ["person"],
+        "view_deg": 360,
+        "of": ["distance", "x", "y", "vx", "vy"],
+    },
     "around": {"grid": [32, 32], "cell_m": 0.25},
     "state": [f"floor/{FRAME}/zones.{ROBOT}.{each}" for each in ("person", "watched")],
 }

@@ -20,7 +20,10 @@ from bench.warehouse.packets import PacketLog
 from bench.warehouse.stand_ins import StandIn, Topics
 from bench.warehouse.wires import TlsWire, link_in_memory
 from flockmq import Device
-from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of, make_fleet
+from flockmq_agent.core.interfaces.commissioning import STOP_SETTING
+from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
+from flockmq_agent.models.publishing.node_access import NodeAccess
 from flockmq_broker.security.trust import Trust
 from flockmq_broker.services.credentials import system_moment
 from flockmq_broker.services.datagrams.server import SERVICE, DatagramOffer
@@ -138,7 +141,14 @@ class Fleet:
         self.eyes[name] = Eyes(self._hall, name)
         await (device := Device(config, sensor=self.eyes[name])).start()
         self._nodes[name] = device.node
+        if is_robot(name):
+            await self._send_go(device)
         return device
+
+    async def _send_go(self, robot: Device) -> None:
+        access = NodeAccess(robot.node, identity_of(self._disk, DESK), robot._current_values)  # noqa: SLF001 - a client's port would need real time
+        await publish_setting(access, SettingChange(STOP_SETTING, "null"))
+        robot.node.unsubscribe(access._deliver)  # noqa: SLF001 - it would count as the device's work
 
     async def _link(self, links: list[tuple[str, str]]) -> None:
         for one, other in links:

@@ -57,8 +57,12 @@
       register: config
 
     # A device that already has the wheel is checked too, so that a second run cannot pass the failure of the first.
+    # Robots may be stopped or wait for a `go`, as they do after the restart. Any other problem fails the check.
     - name: Check the fleet before the change
-      ansible.builtin.command: &check /opt/flockmq/bin/flockmq status --check {{ flockmq_status_options | default('') }}
+      ansible.builtin.shell: &check |
+        status() { /opt/flockmq/bin/flockmq status {{ flockmq_status_options | default('') }} "$1"; }
+        status --check || { [ $? = 1 ] && status --json | /opt/flockmq/bin/python -c \
+          'import json, sys; sys.exit(any(each["kind"] != "stop" for each in json.load(sys.stdin)["problems"]))'; }
       when: config.stat.exists
       changed_when: false
       check_mode: false
@@ -140,7 +144,7 @@
           tags: check
 
         - name: Check the fleet after the change
-          ansible.builtin.command: *check
+          ansible.builtin.shell: *check
           when: config.stat.exists
           changed_when: false
           tags: check

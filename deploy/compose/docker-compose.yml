@@ -52,7 +52,7 @@ x-foreign: &foreign
 services:
   j-1-1:
     <<: *device
-    build: {context: ../.., args: [MACHINE_CODE]}
+    build: ../..
     entrypoint: ["share-amqtt", "/run/amqtt/socket", "1884", "flockmq"]
     command: ["run", "--config", "/etc/flockmq/device.toml"]
     volumes:

@@ -13,6 +13,14 @@ ca() {
   flockmq fleet "$command" --directory "$CA" "$@"
 }
 
+provide() {  # provide NAME ROLE FOLDER
+  if [ ! -e "$3/own.pem" ]; then
+    ca issue "$1" --role "$2" --out "$3" || { ca revoke "$1" && ca issue "$1" --role "$2" --out "$3"; }
+  else
+    ca renew --out "$3" || echo "$1 stays as it is" >&2
+  fi
+}
+
 [ -e "$CA/ca.key" ] || ca init "$1"
 for folder in "$MEMBERS"/*; do
   name=${folder##*/}
@@ -21,11 +29,10 @@ for folder in "$MEMBERS"/*; do
     operator) role=operator ;;
     prometheus) role=viewer ;;
   esac
-  if [ ! -e "$folder/identity/own.pem" ]; then
-    ca issue "$name" --role "$role" --out "$folder/identity" ||
-      { ca revoke "$name" && ca issue "$name" --role "$role" --out "$folder/identity"; }
-  else
-    ca renew --out "$folder/identity" || echo "$name stays as it is" >&2
-  fi
+  provide "$name" "$role" "$folder/identity"
 done
+# The relay sends the `go` for simulated rovers, which only an operator can sign.
+if [ "${FLOCKMQ_PRETEND-}" = 1 ] && [ -d "$MEMBERS/relay" ]; then
+  provide relay-starter operator "$MEMBERS/relay/starter"
+fi
 chown -R "$OWNER" "$CA" "$MEMBERS"/*

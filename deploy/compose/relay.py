@@ -8,20 +8,26 @@ the Unix socket of a device's amqtt (`share-amqtt.sh`).
 
 Compose publishes the ports on the host's loopback only. That is not enough: other containers can reach the ports, and
 before Docker Engine 28 so can machines in the host's network segment. The relay therefore checks each peer's address.
+
+With FLOCKMQ_PRETEND=1, which a swarm's Compose file sets, the relay also sends the `go` whenever the simulated rovers
+have restarted. It is the only service that keeps running and reaches all of them.
 """
 
 import asyncio
 import logging
+import os
 import socket
 import ssl
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 IDENTITY: Final = Path("/var/lib/flockmq/identity")
+STARTER_IDENTITY: Final = Path("/var/lib/flockmq/starter")
+TLS_PORT: Final = 8883
 DOCKER_DESKTOP_HOST: Final = "192.168.65.1"
 """The address from which Docker Desktop forwards connections. Docker Engine uses the container's default gateway."""
 RELAY_ALPN: Final = "flockmq-relay/1"
@@ -102,6 +108,15 @@ def dialler(target: str, tls: ssl.SSLContext) -> Dial:
     return partial(asyncio.open_connection, host, int(port), ssl=tls)
 
 
+async def send_go(targets: Iterable[str]) -> None:
+    """Start the simulated rovers among the targets, until the process is stopped."""
+    from flockmq.cli.apps.demo.starter import start_robots  # noqa: PLC0415 - other fleets save its memory
+
+    devices = sorted({target.partition(":")[0] for target in targets if ":" in target})
+    logger.info("sends the `go` once each of these has answered: %s", ", ".join(devices))
+    await start_robots({device: (device, TLS_PORT) for device in devices}, STARTER_IDENTITY)
+
+
 async def serve(targets: dict[int, str]) -> None:
     """Forward each port to its target until the process is stopped."""
     tls = ssl.create_default_context(cafile=IDENTITY / "ca.pem")
@@ -115,6 +130,10 @@ async def serve(targets: dict[int, str]) -> None:
             server = await asyncio.start_server(handler, "0.0.0.0", own_port)  # noqa: S104 - `forward` checks the peer
             servers.create_task(server.serve_forever())
             logger.info("forwards port %d to %s", own_port, target)
+        if os.environ.get("FLOCKMQ_PRETEND") == "1" and await asyncio.to_thread(
+            STARTER_IDENTITY.exists
+        ):
+            servers.create_task(send_go(targets.values()))
 
 
 if __name__ == "__main__":

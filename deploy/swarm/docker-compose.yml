@@ -8,7 +8,7 @@ x-container: &container
   image: flockmq                # built by `identities`
   pull_policy: never
   volumes: [&folder ".:/swarm:ro", &sockets "sockets:/run/amqtt"]
-  environment: {FLOCKMQ_PRETEND: "1"}   # simulated motors, and videos instead of cameras
+  environment: &pretend {FLOCKMQ_PRETEND: "1"}   # simulated motors, an automatic `go`, and videos instead of cameras
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]
@@ -42,8 +42,8 @@ x-agent: &agent
   image: ${COMPOSE_PROJECT_NAME}-agent   # built by `agent-1`, with requirements.txt
   user: "10001"
   network_mode: none
-  entrypoint: [python3, /swarm/agent.py]
-  environment: {FLOCKMQ_PRETEND: "1", PYTHONPATH: /supplied}
+  entrypoint: [python3, /supplied/with-simulator, /swarm/agent.py]
+  environment: {<<: *pretend, PYTHONPATH: /supplied}
   volumes: [*folder, *sockets, "supplied:/supplied:ro"]
   depends_on: {supply: {condition: service_completed_successfully, restart: true}}
 
@@ -60,14 +60,20 @@ services:
   agent-4: {<<: *agent, command: [r4]}
   agent-5: {<<: *agent, command: [r5]}
 
-  # Copies rover_control.py from the device image for the agents.
+  # Runs shared_simulator.py, or exits at once if the folder has none. `with-simulator` connects the agents to it.
+  simulator:
+    <<: *agent
+    entrypoint: [python3, /supplied/with-simulator, /swarm/shared_simulator.py]
+    restart: on-failure
+
+  # Copies rover_control.py and `with-simulator` from the device image for the agents.
   supply:
     <<: *container
     user: root
     network_mode: none
     volumes: ["supplied:/supplied"]
     entrypoint: [sh, -c]
-    command: ["install -C -m 644 /opt/flockmq/lib/*/site-packages/rover_control.py /supplied"]
+    command: ["install -C -m 644 /opt/flockmq/lib/*/site-packages/rover_control.py /usr/local/bin/with-simulator /supplied"]
     healthcheck: {disable: true}
     restart: "no"
 

@@ -1,6 +1,6 @@
-"""A rover in the field of shared_simulator.py. It can drive sideways, and collects a sample by standing on it.
+"""A rover in the yard of shared_simulator.py. It has two driven wheels, a camera with a detector, and a gripper.
 
-For a real rover, write a `Rover` class with the same four public methods in real_hardware.py.
+For a real rover, write a `Rover` class with the same public methods in real_hardware.py.
 """
 
 import json
@@ -27,21 +27,31 @@ class Rover:
             except ConnectionRefusedError:  # it is still starting
                 time.sleep(0.1)
 
-    def drive(self, ahead_mps: float, left_mps: float, turn_radps: float) -> None:
-        """Set the rover's velocity and turn rate."""
-        self._ask("drive", ahead_mps, left_mps, turn_radps)
+    def drive(self, speed_mps: float, turn_radps: float) -> None:
+        """Set the rover's speed and turn rate."""
+        self._ask("drive", speed_mps, turn_radps)
 
     def stop(self) -> None:
         """Stop the motors."""
-        self.drive(0, 0, 0)
+        self.drive(0, 0)
 
     def pose(self) -> dict[str, float]:
-        """Return the rover's position, heading and velocity on the map, and how many samples it has collected."""
+        """Return the rover's position, heading and speed, and whether its battery is low."""
         return self._ask("pose")
 
-    def visible_samples(self) -> dict[str, tuple[float, float]]:
-        """Return the position of each sample that the rover sees, keyed by the name on its marker."""
-        return self._ask("visible_samples")
+    def detections(self) -> tuple[list[dict[str, Any]], int]:
+        """Return the detections of the camera's newest frame, relative to the rover, and the frame's age in ms."""
+        return self._ask("detections")
+
+    def markers(self) -> tuple[list[tuple[int, str, float, float]], int]:
+        """Return the number, class and position on the map of each marker in the newest frame, and its age in ms."""
+        return self._ask("markers")
+
+    def pick(self) -> bool:
+        """Lower the gripper, wait until it is up again, and return whether it has picked anything up."""
+        has_piece, takes_s = self._ask("pick")
+        time.sleep(takes_s)
+        return has_piece
 
     def _ask(self, *request: object) -> Any:
         with self._lock:  # motors and sensors are called from different threads

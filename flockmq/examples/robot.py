@@ -32,7 +32,7 @@ class Robot:
             now_ns = time.monotonic_ns()
             angle = now_ns / 10e9
             x_m, y_m = 5 * math.cos(angle), 5 * math.sin(angle)
-            pose = {"x_m": x_m, "y_m": y_m, "heading_deg": math.degrees(angle) % 360}
+            pose = {"x_m": x_m, "y_m": y_m, "heading_deg": (math.degrees(angle) + 90) % 360}
             distance_m = math.dist((x_m, y_m), CRATE_M)
             crate = Sighting("crate-1", "crate", "", distance_m, *CRATE_M, frame="map")
             yield Observation(now_ns, pose, (crate,), name="pose")

@@ -20,7 +20,7 @@ The built-in agent (`flockmq_agent`) imports none of them. Each entry imports on
     hourly_counts/     publishes counts by the hour
     junctions/         the sensor and the model inputs of road junctions that forecast their traffic
     offloading/        runs a model, or some of its stages, on other devices
-    power/             warnings about the power supply
+    power/             a board's measured power, and the energy for a result
     rules/             rules, with their alerts, commands and webhooks
     tracking/          the mathematics that all trackers share
 """

@@ -50,7 +50,7 @@ FEATURE_PARTS: Final = {
         PartSpec(
             "lost objects",
             "flockmq.features.hall.lost_objects:LostObjectsPart",
-            lambda context: context.config.keeps_lost_objects,
+            lambda context: context.config.keeps_lost_robots,
         ),
         PartSpec(
             "commands",

@@ -37,6 +37,7 @@ from flockmq_broker.api.runtime import Startable, cancel_and_wait, get_logger, s
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 
+    from flockmq.cli.apps.demo.starter import Starter
     from flockmq.device import Device
     from flockmq_agent.core.config.tables.sensors import SensorConfig
     from flockmq_agent.core.interfaces.sensor import Sensor
@@ -77,17 +78,25 @@ class LocalFleet(Startable):
     and MQTT clients can connect to its `port`. Each node has a temporary state folder, which `restart` finds as `kill
     -9` would leave it.
 
+    A robot, which is a device with a swarm folder or a `[[command]]`, moves only after a `go`. The fleet sends one
+    whenever a robot waits after its start, even if it is cut off, but never while a stop is in force.
+
     Args:
         names: The names of the initial nodes.
         links: The pairs of devices that are neighbours, including devices that are added later; None links all pairs.
         site: The site of the nodes.
+        sends_go: If false, robots wait for the test's own `go`, as they do on boards.
 
     Raises:
         ConfigError: A name is invalid or occurs twice.
     """
 
     def __init__(
-        self, *names: str, links: Iterable[tuple[str, str]] | None = None, site: str = "home"
+        self,
+        *names: str,
+        links: Iterable[tuple[str, str]] | None = None,
+        site: str = "home",
+        sends_go: bool = True,
     ) -> None:
         self._links = None if links is None else [_pair(link) for link in links]
         self._site = site
@@ -96,6 +105,10 @@ class LocalFleet(Startable):
         self._folder: Path | None = None
         """The parent of all state folders while the fleet runs."""
         self._linking: asyncio.Task[None] | None = None
+        self._sends_go = sends_go
+        self._starter: Starter | None = None
+        """None until the fleet has a robot."""
+        self._starting: list[asyncio.Task[None]] = []
         self._failure: Exception | None = None
         """The first exception that a program raised."""
         for name in names:
@@ -122,9 +135,8 @@ class LocalFleet(Startable):
         if self._linking is None or self._folder is None:
             return
         folder, self._folder = self._folder, None
-        await _cancel(
-            [self._linking, *(t for member in self._members.values() for t in member.tasks)]
-        )
+        programs = (task for member in self._members.values() for task in member.tasks)
+        await _cancel([self._linking, *self._starting, *programs])
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(shutil.rmtree, folder)
             for member in self._members.values():
@@ -167,6 +179,8 @@ class LocalFleet(Startable):
         local = _local(loaded_config, self._state(name))
         if local.topology != loaded_config.topology and self._links is None:
             _warn_of_replaced_topology(name)
+        if local.is_robot and self._sends_go and self._starter is None:
+            self._add_starter()
         await self._join(name, self._add(name, lambda: Device(local, sensor=sensor)))
         return self.device(name)
 
@@ -213,7 +227,7 @@ class LocalFleet(Startable):
         if self._member(name).running is not None:
             await self.kill(name)
         await self._boot(name, self._members[name])
-        await self.agreed()
+        await self._settle()
 
     def cut(self, *names: str) -> None:
         """Silently partition these devices from all others, as a lost radio does. They still reach each other."""
@@ -291,7 +305,32 @@ class LocalFleet(Startable):
             if member.running is None:
                 del self._members[name]  # the test may correct the error and retry
             raise
+        await self._settle()
+
+    async def _settle(self) -> None:
+        """Wait until the fleet has converged after a start, and each robot has its `go`."""
         await self.agreed()
+        if (starter := self._starter) is not None and starter.is_due:
+            await until(lambda: not starter.is_due, "a fleet whose robots have their `go`")
+            await self.agreed()
+
+    def _add_starter(self) -> None:
+        from flockmq.cli.apps.demo.starter import Starter  # noqa: PLC0415 - most fleets have no robot
+
+        self._starter = Starter()
+        self._starting.append(start_task(self._starter.run(), "the fleet's starter"))
+        for name, member in self._members.items():
+            self._show_to_starter(name, member)
+
+    def _show_to_starter(self, name: str, member: _Member) -> None:
+        if self._starter is None or member.running is None or isinstance(member.running, Node):
+            return
+        from flockmq_agent.models.publishing.node_access import NodeAccess  # noqa: PLC0415 - most fleets have no robot
+
+        access = NodeAccess(member.running.node, None, member.running._current_values)  # noqa: SLF001 - only a device's own code needs them otherwise
+        member.tasks.append(
+            start_task(self._starter.follow(name, access), f"the starter at {name}")
+        )
 
     async def _boot(self, name: str, member: _Member) -> None:
         running = member.running = member.create()
@@ -305,6 +344,7 @@ class LocalFleet(Startable):
             start_task(self._watch(program, running), f"a program on {name}")
             for program in member.programs
         ]
+        self._show_to_starter(name, member)
 
     async def _watch(
         self, program: Callable[[Any], Coroutine[Any, Any, object]], running: Node | Device

@@ -48,12 +48,15 @@ class LocalSwarm(LocalFleet):
     Args:
         folder: The folder, as `flockmq swarm new` creates it.
         devices: The number of rovers; by default those of the folder's Compose file, which also has their names.
+        sends_go: As for `LocalFleet`.
 
     Raises:
         ConfigError: A file of the folder is missing or broken.
     """
 
-    def __init__(self, folder: str | Path, *, devices: int | None = None) -> None:
+    def __init__(
+        self, folder: str | Path, *, devices: int | None = None, sends_go: bool = True
+    ) -> None:
         require_linux("running a swarm on this machine")
         self._swarm = SwarmFolder(folder)
         self._agent = self._swarm.agent()
@@ -65,7 +68,7 @@ class LocalSwarm(LocalFleet):
         config = self._configs[self.names[0]]
         self._models = self._swarm.models()
         self._published: set[str] = set()
-        super().__init__(site=config.site)
+        super().__init__(site=config.site, sends_go=sends_go)
 
     @property
     def names(self) -> tuple[str, ...]:

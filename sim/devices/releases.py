@@ -1,7 +1,7 @@
 """The code that a simulated device runs: the present one, or the last release from the repository's history.
 
-The release is unpacked below `build/releases`, and imported beside the present code under a name of its own,
-such as `flockmq_0_15_0`. Only its imports are changed for that.
+The release is unpacked below `build/imported-releases`, and imported beside the present code under a name of its
+own, such as `flockmq_0_16_0`. Only its imports are changed for that.
 """
 
 from __future__ import annotations
@@ -36,13 +36,18 @@ COMMITS: Final = {
     "0.13.0": "a4f980e1",
     "0.14.0": "a07f397a",
     "0.15.0": "49851433",
+    "0.16.0": "4a7c2351",
 }
 """The commit of each release. Tests and benchmarks take its code from there."""
 LAST: Final = [*COMMITS][-1]
 PRESENT: Final = "present"
 
 _ROOT: Final = Path(__file__).parents[2]
-_FOLDER: Final = _ROOT / "build" / "releases"
+_FOLDER: Final = _ROOT / "build" / "imported-releases"
+_MODULE_NAME: Final = re.compile(
+    r'\b(?=flockmq_(agent|broker)\.)|(?<=from )(?=flockmq\.)|(?<=")(?=flockmq\.features\.)'
+)
+"""Matches the start of a module's name in an import, or in a table of parts that are imported later."""
 
 
 class Release:
@@ -75,9 +80,7 @@ class Release:
 
     def device_class(self) -> Any:
         """Return the class `Device`."""
-        if self.name == PRESENT:
-            return import_module("flockmq.device").Device
-        return self.agent("device").Device  # Only for 0.15.0
+        return import_module(f"{self._prefix}flockmq.device").Device
 
 
 @cache
@@ -102,17 +105,10 @@ def _unpacked(name: str) -> str:
         with tempfile.TemporaryDirectory(dir=_FOLDER) as temporary:
             folder = Path(temporary, package)
             unpack(packed.stdout, folder)
-            # Only for 0.15.0: its packages import `earlier_names`.
-            for path in [
-                folder / "flockmq/version.py",
-                *folder.glob("flockmq/earlier_names.py"),
-                *folder.glob("*/flockmq_*"),
-            ]:
+            for path in [*folder.glob("*/flockmq_*")]:
                 path.rename(folder / path.name)
             for path in folder.rglob("*.py"):
-                imports = r"(?m)^(\s*from )flockmq\."
-                text = re.sub(imports, rf"\1{package}.", path.read_text())
-                path.write_text(re.sub(r"\b(?=flockmq_(agent|broker)\.)", f"{package}.", text))
+                path.write_text(_MODULE_NAME.sub(f"{package}.", path.read_text()))
             with suppress(OSError):  # another process was faster
                 folder.rename(_FOLDER / package)
     if str(_FOLDER) not in sys.path:

@@ -104,8 +104,7 @@ class Device:
             seed=self.machine.random.getrandbits(32),
         )
         node._commits.uses_thread = True  # as on a device that carries commands
-        # Only for 0.15.0: its node has no `settings`.
-        (node.settings if code.name == PRESENT else node).set_medium(self.medium)
+        node.settings.set_medium(self.medium)
         node.subscribe(self._on_delivered)
         await node.start()
         self.node = node

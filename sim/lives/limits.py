@@ -11,7 +11,6 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sim.devices.releases import PRESENT
 from sim.lives.board import UNSTORED_S
 from sim.lives.checker import AGE_ERROR_S
 from sim.lives.clocks import ClockRecord
@@ -67,8 +66,7 @@ class _WriteCase(NamedTuple):
             write.value in each.reader.received_in_connection for each in fleet.running
         )
         origin = self._origin
-        is_at_origin = origin.is_running and write in origin.holdings
-        must_be_kept = is_at_origin and [each.name for each in fleet.releases] == [PRESENT]
+        must_be_kept = origin.is_running and write in origin.holdings
         return was_passed_on and not (is_in_memory or must_be_kept) and self._was_reported()
 
     def was_missing_for_ten_days(self) -> bool:
@@ -124,7 +122,6 @@ class _WriteCase(NamedTuple):
         return (
             self._origin.is_running
             and all(boot_s <= write.at_s for boot_s in self._origin.clock.boots_s)
-            and [each.name for each in fleet.releases] == [PRESENT]
             and write.can_notice_lag
             and self._origin.lost_state_s < write.at_s
             and latest_s < write.at_s - STAMP_ERROR_S

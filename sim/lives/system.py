@@ -54,13 +54,6 @@ def simulated_system(network: Network, releases: Collection[Release], seed: int)
         stack.enter_context(hashed_by_serial(classes))
         for owner, name, replacement in replacements:
             stack.enter_context(patch.object(owner, name, replacement))
-        for code in releases:
-            # Only for 0.15.0: its node has the methods of `ingress` itself.
-            if code.name == "0.15.0":
-                itself = property(lambda node: node)
-                stack.enter_context(
-                    patch.object(code.node.BrokerNode, "ingress", itself, create=True)
-                )
         yield
 
 

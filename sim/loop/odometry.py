@@ -72,6 +72,7 @@ class Odometry:
             device.node.publish_nowait(topic, b'{"valid": false}')
         elif device and stated:
             reading = {"x_m": stated[0], "y_m": stated[1], "heading_rad": stated[2]}
+            reading["battery"] = 80  # real robots add fields of their own
             device.node.publish_nowait(topic, orjson.dumps(reading))
             if stated == pose:
                 robot.tell(at_s, None)

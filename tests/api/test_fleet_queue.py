@@ -256,7 +256,6 @@ async def test_robot_waits_until_it_knows_all_among_whom_jobs_are_divided():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_job_that_is_done_is_known_to_all_neighbours_although_the_relay_has_failed():
     async with LocalFleet("a", "relay", "c") as fleet:
@@ -274,7 +273,6 @@ async def test_job_that_is_done_is_known_to_all_neighbours_although_the_relay_ha
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_jobs_go_on_here_if_the_robot_that_was_given_them_has_not_taken_them():
     """The late robot hears nothing for a while, so it takes the first one for lost, and its copies for outdated."""
@@ -300,7 +298,6 @@ async def test_jobs_go_on_here_if_the_robot_that_was_given_them_has_not_taken_th
         assert await robots.finish(40) == set()
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize("leaves", [False, True])
 @pytest.mark.virtual_time
 async def test_older_report_of_another_robot_takes_no_job_that_was_reported_since(leaves):

@@ -157,7 +157,6 @@ def test_program_that_crashes_gets_its_jobs_when_it_starts_again(tmp_path, sessi
     assert sorted(run(story(crashes=False))) == [b"0", b"1", b"2"]
 
 
-@pytest.mark.interpreted
 async def test_queue_collects_jobs_for_a_session_while_its_program_is_away(tmp_path, monkeypatch):
     monkeypatch.setattr(shared_subscription, "LATE_S", 0.0)
 

@@ -14,6 +14,7 @@ import pytest
 
 import flockmq
 from bench.common.archives import unpack
+from tests.agent.fleet.stop_signal.robots import order
 from tests.features.floor_tracker.devices import scanning, send, thing
 from tests.features.hall.commands.robots import LONG_MS, Controller, controller
 from tests.support.paths import DATA
@@ -34,7 +35,7 @@ asyncio.run(main())
 
 def robot(name, folder, x_m, kind, **command):
     """Return the settings of a robot that stands on the x axis, and looks out for one kind."""
-    nearest = {"nearest": 1, "kinds": [kind], "of": ["distance"]}
+    nearest = {"nearest": 1, "kinds": [kind], "view_deg": 360, "of": ["distance"]}
     return {
         "device": name,
         "state": str(folder / name),
@@ -60,7 +61,9 @@ async def stand_beside_a_cart(device):
 async def test_scans_commands_and_fallbacks_cross_in_both_directions(tmp_path, ending):
     unpack((DATA / "release-0.5.0" / "folders.tar.gz").read_bytes(), tmp_path)
     env = environment(LAST, tmp_path / "release")
-    old_settings = robot("old", tmp_path, 0, "cart", requires=["new/lidar"])
+    old_settings = robot(
+        "old", tmp_path, 0, "cart", requires=["new/lidar"], safe=False, watched=False
+    )
     guards = {"min": 0.1, "safe": "low", "watched": {"range_m": 4}}
     settings = robot("new", tmp_path, 5, "person", requires=["old/lidar"], **guards)
     settings["floor"] |= {"pose": "pose", "body": {"kind": "robot"}}
@@ -85,6 +88,7 @@ async def test_scans_commands_and_fallbacks_cross_in_both_directions(tmp_path, e
         await asyncio.to_thread(subprocess.run, publish, check=True)
 
         await old_drive.gets(4)
+        await order(new, "null")  # a go
         await new_drive.gets(3)
         if ending == "old":
             await at_old.aclose()

@@ -51,7 +51,7 @@ from flockmq_broker.security.users.passwords import matches
 from flockmq_broker.security.users.users_file import read_users
 from flockmq_broker.storage.store.state_store import Store
 from sim.devices.releases import COMMITS
-from tests.support.paths import DATA, ROOT
+from tests.support.paths import DATA
 from tests.support.program import output_of
 from tests.support.releases import environment, long_except
 
@@ -67,22 +67,6 @@ def lines(name):
 
 
 # Names.
-
-REMOVED = {"NotBelieved", "Snapshot.measurements", "Snapshot.readings", "Snapshot.tasks"}
-REMOVED_PARAMETERS = {
-    "Calls.call": {"deadline_ms"},
-    "Control.drive": {"speed_mps"},
-    "Device.infer": {"deadline_ms"},
-    "Node.publish": {"deadline_ms", "retained"},
-    "Will": {"retained"},
-}
-"""What the last release had only for programs of earlier ones."""
-
-
-def test_each_removed_name_has_an_upgrade_step():
-    steps = (ROOT / "CHANGELOG.md").read_text().partition("## Unreleased")[2].partition("\n## ")[0]
-    parameters = set().union(*REMOVED_PARAMETERS.values())
-    assert not [each for each in REMOVED | parameters if f"`{each}" not in steps]
 
 
 def found(name):
@@ -115,11 +99,6 @@ def test_names_and_parameters_of_the_release_still_work():
     broken = []
     for line in lines("names.txt"):
         name, called, parameters = re.fullmatch(r"([\w.]+)(\((.*)\))?", line).groups()
-        short = name.partition(".")[2]
-        if short in REMOVED:
-            continue
-        removed = REMOVED_PARAMETERS.get(short, ())
-        kept = [each for each in (parameters or "").split() if each.strip("*=") not in removed]
         try:
             here = found(name)
         except AttributeError:
@@ -129,7 +108,7 @@ def test_names_and_parameters_of_the_release_still_work():
         method = inspect.isclass(owner) and inspect.isfunction(
             inspect.getattr_static(owner, name.rpartition(".")[2])
         )
-        if called and not takes(here, kept, method=method):
+        if called and not takes(here, parameters.split(), method=method):
             broken.append(f"{line}: now takes {inspect.signature(here)}")
     assert not broken, "\n".join(broken)
 
@@ -305,6 +284,14 @@ def test_device_toml_of_release_0_15_0_has_the_same_meaning():
     assert image["masks"] == [[[0, 0], [1, 0], [1, 0.2]]]
 
 
+def test_device_toml_of_release_0_16_0_has_the_same_meaning():
+    config = load(DATA / "release-0.16.0" / "device.toml")
+    (command,) = config.command
+    assert (config.drive_alone, config.model.sensor_age_max_ms) == (True, {"battery": 8000})
+    assert config.model.options["inputs"]["samples"]["skip_taken"]
+    assert (command.safe, command.watched) == (False, False)
+
+
 def test_mappings_of_release_0_6_0_give_the_same_places():
     messages = {
         "tags-status": "up",
@@ -343,6 +330,7 @@ def manual_of(release, folder):
         ("0.13.0", 56),
         ("0.14.0", 54),
         ("0.15.0", 54),
+        ("0.16.0", 64),
     ],
 )
 def test_files_of_the_manual_are_accepted(release, files, tmp_path):
@@ -378,8 +366,10 @@ async def test_complete_files_of_the_manual_make_devices(release, tmp_path):
     refused = {}
     for name, path in manual_of(release, tmp_path):
         if name.endswith("complete"):
-            if release == "0.5.0":  # its speed commands need the changelog's upgrade step
-                path.write_text(path.read_text().replace("\nfallback", '\nsafe = "zero"\nfallback'))
+            if release == "0.5.0":  # its speed commands need the changelog's upgrade steps
+                steps = '\nsafe = "zero"\nwatched = false\nfallback'
+                text = path.read_text().replace("\nfallback", steps)
+                path.write_text(text.replace("{ nearest =", "{ view_deg = 360, nearest ="))
             try:
                 await flockmq.Device(replace(load(path), state=str(path.parent / "state"))).stop()
             except flockmq.FlockmqError as error:

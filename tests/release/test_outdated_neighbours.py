@@ -14,13 +14,13 @@ from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(
-    "version", ["0.15.0", "0.15.0.dev0", "0.15.0.dev202701051200+g49851433", "0.100.0", "1.0.0"]
+    "version", ["0.16.0", "0.16.0.dev0", "0.16.0.dev202701081200+g4a7c2351", "0.100.0", "1.0.0"]
 )
 def test_last_release_and_later_ones_are_supported(version):
     assert is_supported(version)
 
 
-@pytest.mark.parametrize("version", ["0.14.0", "0.9.0", "0.12.0 or earlier", "", "9" * 5_000])
+@pytest.mark.parametrize("version", ["0.15.0", "0.9.0", "", "9" * 5_000])
 def test_older_and_unreadable_releases_are_not(version):
     assert not is_supported(version)
 
@@ -34,7 +34,6 @@ def named(device):
     return [each for each in device.report()["problems"] if each["kind"] == "release"]
 
 
-@pytest.mark.interpreted
 async def test_refused_neighbour_is_dialled_once_in_a_pause_and_linked_after_its_upgrade(
     tmp_path, monkeypatch
 ):
@@ -60,12 +59,12 @@ async def test_refused_neighbour_is_dialled_once_in_a_pause_and_linked_after_its
 
 @pytest.mark.slow
 async def test_release_without_a_release_in_its_hello_is_refused_and_named(tmp_path):
-    with old_broker(environment("0.12.0", tmp_path / "code"), tmp_path / "old") as (_, port):
+    with old_broker(environment("0.15.0", tmp_path / "code"), tmp_path / "old") as (_, port):
         async with flockmq.Device(settings(tmp_path, "new", old=port)) as new:
             shown = await asyncio.to_thread(
                 poll_until,
                 lambda: " ".join(output_of("status", "-p", new.port).split()),
-                lambda text: "old: runs flockmq 0.12.0 or earlier, which is too old" in text,
+                lambda text: "old: runs flockmq 0.15.0 or earlier, which is too old" in text,
             )
             assert "upgrade old" in shown
             assert "neighbour's log" not in shown

@@ -3,10 +3,14 @@
 import asyncio
 import json
 import sys
+import time
 
 import pytest
 
 import flockmq
+from flockmq_agent.contract.messages import encode
+from flockmq_agent.contract.payloads.floor import Landmark
+from flockmq_agent.world.floor.state import stand_in_id
 from tests.support.program import started
 from tests.support.releases import LAST, environment
 from tests.support.waiting import until
@@ -147,3 +151,62 @@ async def test_removal_survives_the_way_back_to_the_release_and_the_next_upgrade
     async with flockmq.Device(settings("a")) as a:
         await until(lambda: a.world.floor_state.shared.removed_ms("s1") > 0, "the removal")
         assert list(a.world.snapshot().obstacles) == [("a", "s2")]
+
+
+async def test_release_shows_and_passes_on_targets_their_removals_and_dismissals(
+    settings, old_device
+):
+    async with flockmq.Device(settings("a")) as a, flockmq.Device(settings("b")) as b:
+        with old_device(settings("old", a, b)):
+            await has_cows(3, a, b)
+            for object_id, x_m, other in ("1-a", 0, "2-a"), ("2-a", 0.5, "1-a"):
+                landmark = Landmark("map", "can", (x_m, 0), 0.1, (other,), 1)
+                await a.publish(
+                    f"flock/v1/home/landmark/{object_id}", encode(landmark), qos=1, retain=True
+                )
+            await until(lambda: shown_by_old(a)["objects"] == 2, "both targets at the release")
+            await a.dismiss("1-a")
+            await a.remove_obstacle("2-a")
+            await until(lambda: shown_by_old(a)["objects"] == 1, "the removal at the release")
+            await until(lambda: b.world.floor("map").is_dismissed("1-a"), "the dismissal beyond it")
+
+
+async def test_removed_and_dismissed_objects_stay_so_through_the_way_back_and_the_next_upgrade(
+    settings, old_device
+):
+    async def write_target(device, object_id, x_m):
+        landmark = Landmark("map", "can", (x_m, 0), 0.1, (), 1)
+        topic = f"flock/v1/home/landmark/{object_id}"
+        await device.publish(topic, encode(landmark), qos=1, retain=True)
+
+    def objects(device):
+        return set(device.world.floor("map").objects)
+
+    def lists_hidden_report(device):
+        events = device.world.obstacle_events(time.monotonic_ns())
+        return any(b'"hides"' in payload for _, payload in events)
+
+    rock = stand_in_id(("off", "rock"))
+    async with flockmq.Device(settings("b")) as b:
+        async with flockmq.Device(settings("a", b)) as a:
+            await write_target(a, "1-a", 0)
+            await write_target(a, "2-a", 3)
+            async with flockmq.Device(settings("off", b)) as off:
+                await off.report_obstacle("rock", "rock", 5, 5, ttl_s=600)
+                await until(lambda: objects(a) == {"1-a", "2-a", rock}, "all objects")
+            await a.dismiss("1-a")
+            await a.remove_obstacle("2-a")
+            await a.remove_obstacle(rock)
+            await until(lambda: lists_hidden_report(b), "the removal that waits for the reporter")
+        with old_device(settings("a", b)):
+            await has_cows(3, b)
+            await until(
+                lambda: shown_by_old(b)["objects"] == 2, "the dismissed target and the rock"
+            )
+            assert objects(b) == {"1-a"}
+    async with flockmq.Device(settings("a")) as a:
+        await until(lambda: lists_hidden_report(a), "the stored removal")
+        await write_target(a, "3-c", 3.1)  # as the other side of a split has found it
+        await write_target(a, "4-c", 9)
+        await until(lambda: objects(a) == {"1-a", "4-c"}, "the deletion of the outdated target")
+        assert a.world.floor("map").is_dismissed("1-a")

@@ -65,7 +65,10 @@ def rovers(tmp_path, monkeypatch):
 
 def test_orders_of_either_release_apply_to_both(rovers):
     with rovers.running("a", "old") as old, rovers.running("b", "new", ("a", old[1])) as new:
-        expect([], old, new)
+        expect([], old)
+        expect(["start"], new)
+        rovers.order("new", "go", new)
+        expect([], new)
         for stopper, lifter, at in (
             ("old", "new", old),
             ("new", "old", old),
@@ -88,4 +91,4 @@ def test_stored_stop_outlasts_a_change_of_release(rovers, first, second):
         rovers.order(second, "go", rover)
         expect([], rover)
     with rovers.running("a", first) as rover:
-        expect([], rover)
+        expect([] if first == "old" else ["start"], rover)

@@ -16,6 +16,7 @@ from bench.common.archives import unpack
 from flockmq import Device
 from flockmq.testing import LocalSwarm
 from sim.devices.releases import COMMITS
+from tests.agent.fleet.stop_signal.robots import order
 from tests.cli.apps.swarm.live import RunningAgent, own_swarm, rover_without_model
 from tests.features.cameras.scripted import DETECTOR, RED, film, yard
 from tests.project.docs.pages import append, edit
@@ -42,9 +43,9 @@ def git(*arguments):
     return done.stdout
 
 
-def folder_of_release(parent):
-    unpack(git("archive", COMMITS[LAST], "deploy/swarm"), parent)
-    return parent / "deploy/swarm"
+def folder_of_release(parent, name="swarm"):
+    unpack(git("archive", COMMITS[LAST], f"deploy/{name}"), parent)
+    return parent / "deploy" / name
 
 
 def run_its_test(folder):
@@ -80,6 +81,11 @@ def car(tmp_path):
 
 def test_rover_passes_its_test_of_driving_and_slowing_down(tmp_path):
     assert "1 passed" in run_its_test(folder_of_release(tmp_path))
+
+
+@pytest.mark.timeout(600)
+def test_team_passes_its_test_of_sharing_out_a_job(tmp_path):
+    assert "1 passed" in run_its_test(folder_of_release(tmp_path, "team"))
 
 
 async def test_rovers_with_cameras_drive_and_slow_down_for_a_person(tmp_path):
@@ -134,6 +140,7 @@ async def test_car_waits_for_a_hanging_joystick_after_a_restart(car, restart):
         let_joystick_hang()
     async with contextlib.AsyncExitStack() as devices:
         device = await devices.enter_async_context(Device(settings))
+        await order(device, "null")  # a go
         async with CarsAgent(car, device) as agent:
             if restart == "device":
                 await agent.drive_until([0.9, 0.9], "steering 0.9")
@@ -141,6 +148,7 @@ async def test_car_waits_for_a_hanging_joystick_after_a_restart(car, restart):
                 await agent.read("waiting for the device")
                 let_joystick_hang()
                 agent._device = await devices.enter_async_context(Device(settings))
+                await order(agent._device, "null")
             await agent.drive_until([-0.5, 0.3], "a sensor read is hanging")
             assert BY_PILOT not in agent.output
             (car / "stick.txt").unlink()

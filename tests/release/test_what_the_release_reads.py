@@ -1,25 +1,23 @@
-"""Only for 0.15.0: this code still sends and stores what that release reads. Its own code does the reading here."""
+"""Only for 0.16.0: this code still sends and stores what that release reads. Its own code does the reading here."""
 
-import asyncio
-import shutil
 import sqlite3
-import sys
 from contextlib import closing
 from random import Random
 
+import msgspec
 import pytest
+from msgspec.structs import replace
 
 import flockmq
-from flockmq_broker.mesh.events import MeshChanges, ProgramBundle
-from flockmq_broker.mesh.link.datagram_channel import Interest, encode_interest
+from flockmq_agent.contract.messages import Obstacle
+from flockmq_agent.contract.payloads.floor import Coverage, Landmark, Track
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
-from flockmq_broker.storage.store.state_store import Store
+from flockmq_broker.mesh.wire.releases import RELEASE
 from sim.devices.releases import LAST, release
-from tests.support.program import started
-from tests.support.releases import environment
 
 pytestmark = pytest.mark.slow
+SQUARE = (0.0, 0.0), (1.0, 0.0), (1.0, 1.0), (0.0, 1.0)
 
 
 @pytest.fixture
@@ -30,26 +28,20 @@ def old():
         pytest.skip("needs the history of the repository")
 
 
-def test_release_finds_all_abilities_in_the_hello(old):
+def test_release_finds_the_fields_of_a_hello_at_their_positions(old):
     mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_800_000_000_000)
     mesh.link_up("b", 0)
     mesh.take_changes()
     (first,) = mesh.frames_to_send("b", 65_536, 0)
     kind, body = old.broker("mesh.wire.frame").decode_frame(first)[0]
     hello = old.broker("mesh.wire.control").decode_control(kind, body)
-    assert (hello.unpacks, hello.skips, hello.previews) == (True, True, True)
+    assert (hello.device, hello.is_program, hello.release) == ("a", False, RELEASE)
 
 
 def test_release_reads_the_send_time_of_a_record_as_timed(old):
     timed = frame.encode_timed(frame.encode_record(frame.BUNDLE, b"body"), 77)
     read = old.broker("mesh.wire.frame").decode_timed(timed[frame.RECORD_BYTES :])
-    assert read == (frame.BUNDLE, b"body", 77, False)
-
-
-def test_release_sends_fragments_to_a_receiver_of_datagrams(old):
-    interest = encode_interest(Interest(1, resets=False, topics=[5]))
-    read = old.broker("mesh.link.datagram_channel").decode_interest(interest)
-    assert (read.topics, read.takes_fragments) == ([5], True)
+    assert read == (frame.BUNDLE, b"body", 77)
 
 
 async def test_release_finds_the_database_undamaged_and_its_wills_current(old, tmp_path):
@@ -62,35 +54,19 @@ async def test_release_finds_the_database_undamaged_and_its_wills_current(old, t
     assert not [*tmp_path.glob("*damaged*")]
 
 
-def test_release_ignores_the_bundles_of_programs_in_database_and_journal(old, tmp_path):
-    bundles = [ProgramBundle("p", 5, 1, sequence, b"h", b"b", 0) for sequence in (1, 2)]
-    with closing(Store(tmp_path / "a")) as store:
-        store.boot()
-        store.commit(MeshChanges(programs=bundles[:1]))
-        store.checkpoint()
-        released, passed = {("q", 5): (1, 1)}, {("p", 5): (1, 2)}
-        store.commit(MeshChanges(programs=bundles[1:], programs_released=released, passed=passed))
-        killed = shutil.copytree(tmp_path / "a", tmp_path / "killed")
-    with closing(old.store.Store(killed)) as store:
-        assert store.boot().passed == passed
-    with closing(Store(killed)) as store:
-        assert store.boot().programs == bundles[:1]
-    assert not [*killed.glob("*damaged*")]
-
-
-PROGRAM = """
-import sys, flockmq
-
-with flockmq.connect(sys.argv[1], timeout=60) as fleet:
-    fleet.heartbeat("driver")
-    print(fleet._member._device_wants_filters, flush=True)
-"""
-
-
-async def test_program_of_the_release_names_its_subscriptions(tmp_path):
-    env = environment(LAST, tmp_path / "release")
-    settings = {"device": "a", "state": str(tmp_path / "a"), "broker": {"port": 0}}
-    async with flockmq.Device(settings) as device:
-        command = [sys.executable, "-P", "-c", PROGRAM, f"127.0.0.1:{device.port}"]
-        with started(command, env=env, cwd=tmp_path) as program:
-            assert await asyncio.to_thread(program.stdout.readline) == "True\n"
+@pytest.mark.parametrize(
+    ("known", "added"),
+    [
+        (Obstacle("can", "gone", "", 0.0, 1, 1, 1_000, removes="0-k3f2qa"), {"hides": ("a",)}),
+        (Obstacle("can", "present", "", 0.0, 1, 1, 1_000, has_fleet_id=True), {"deferred_ms": 900}),
+        (Track("1-a", "can", (1.0, 2.0), (0.0, 0.0), (0.1, 0.0, 0.1, 0.1)), {"is_cut_off": True}),
+        (Coverage(SQUARE), {"small_kinds": ("can",), "small_outline": SQUARE[:3]}),
+        (Landmark("map", "can", (1.0, 2.0), 0.1), {"beside": ("2-a",), "seen_ms": 1}),
+    ],
+    ids=["removal", "deferred report", "track", "coverage", "landmark"],
+)
+def test_release_ignores_the_new_fields_of_the_floor(old, known, added):
+    module = old.agent(type(known).__module__.removeprefix("flockmq_agent."))
+    decoder = msgspec.json.Decoder(getattr(module, type(known).__name__))
+    newer = replace(known, **added)
+    assert decoder.decode(msgspec.json.encode(newer)) == decoder.decode(msgspec.json.encode(known))

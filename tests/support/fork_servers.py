@@ -88,7 +88,7 @@ class Preloader:
         """Start a program like `asyncio.create_subprocess_exec`, but fork it if it is a fork server or a role."""
         if FORK_SERVER in command:
             return await self._fork(ForkedProcess, command, options, int(command[-1]))
-        if ROLE not in command or options["env"]["PYTHONPATH"] != str(ROOT):  # or machine code
+        if ROLE not in command or options["env"]["PYTHONPATH"] != str(ROOT):  # or another checkout
             return await start_program(*command, **options)
         (to_input, its_input), (from_output, its_output) = socket.socketpair(), socket.socketpair()
         with its_input, its_output:

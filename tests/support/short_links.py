@@ -2,6 +2,6 @@
 
 
 def take_all_links_as_short(monkeypatch):
-    """Let leaves ignore round trips. The test needs the marker `interpreted`."""
+    """Let leaves ignore round trips."""
     monkeypatch.setattr("flockmq_broker.mesh.forwarding.uplink_plan._rtt_ms", lambda _: 0)
     monkeypatch.setattr("flockmq_broker.server.links.topology.SHORT_MS", 60_000)

@@ -18,7 +18,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import paho.mqtt.client as mqtt
 
@@ -31,6 +31,15 @@ floor.observers.door.covers = [[-5, -5], [5, -5], [5, 50], [-5, 50]]
 """
 
 
+def _send_go(log: IO[str]) -> None:
+    """Start the robot, as soon as its device answers."""
+    deadline_s = time.monotonic() + 60
+    while subprocess.call(
+        [*FLOCKMQ, "swarm", "go", "--host", "127.0.0.1", "--port", "1883"], stdout=log, stderr=log
+    ):
+        assert time.monotonic() < deadline_s, "the robot's device takes no `go`"
+
+
 class _Run:
     def __init__(self, stack: contextlib.ExitStack, environment: Path, *, stamped: bool) -> None:
         self.stack = stack
@@ -38,6 +47,7 @@ class _Run:
         self.log = stack.enter_context((self.folder / "output").open("w"))
         self.device = self.start_device("r1", Path("deploy/recipes/ros2.toml").read_text())
         self.start_device("gate", GATE)
+        _send_go(self.log)
         package = environment / "install/flockmq_ros/lib"
         modules = next(package.glob("python*/site-packages"))
         ros = os.environ | {"PYTHONPATH": str(modules), "ROS_HOME": str(self.folder)}

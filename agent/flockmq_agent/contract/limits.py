@@ -79,7 +79,7 @@ AGENTS_MAX: Final = 32
 AGENT_TIMEOUT_S: Final = 5.0
 """Default silence after which an agent is lost. It suits a heartbeat every second or two."""
 DEFERRED_REPORT_MS: Final = 2_500
-"""How long an unchanged report of an obstacle at QoS 0 may wait. It is half of the time for which a report shows that
+"""How long a repeated report of an obstacle at QoS 0 may wait. It is half of the time for which a report shows that
 its agent is alive."""
 AGENT_TIMEOUT_S_MAX: Final = 86_400
 OPERATION_S: Final = 10.0

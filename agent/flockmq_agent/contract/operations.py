@@ -70,6 +70,8 @@ class Operation(NamedTuple):
     warning: InputWarning | None = None
     undoes: bool = False
     """See `Form.undoes`."""
+    sender: str = ""
+    """Identifies the client or the program that has sent it; empty for the device's own process."""
 
     @property
     def subject(self) -> str:

@@ -354,7 +354,10 @@ class InferenceClient:
             raise NoRoom(f"not enough memory for the inputs: {problem}") from problem
         with self._counting_failure():
             verb = Verb.INVOKE
-            if stream is not None:
+            if stream is not None and stream.peeks:
+                stream.peeks = False
+                verb = Verb.PEEK if stream.mark is self._mark else Verb.INVOKE
+            elif stream is not None:
                 verb = Verb.STEP if stream.mark is self._mark else Verb.BEGIN
                 stream.mark = self._mark = object()
             answer = await worker.request(
@@ -494,6 +497,7 @@ class InferenceClient:
                     options.state_of(loaded.state),
                     options.joined,
                     stated_classes(model),
+                    bool(options.feedback),
                 )
                 if like is not None:
                     self._order = match_tensors(info, like)

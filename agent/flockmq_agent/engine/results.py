@@ -43,6 +43,10 @@ class InputIncomplete(InputMissing):
     """The input is not complete yet, for example because a sliding window is still filling."""
 
 
+class Withheld(InputRefused):
+    """The robot may not move, so the reading gives no result. Nothing is wrong with the model or its input."""
+
+
 class TooLate(InputRefused):
     """The reading was older than its deadline when the model could run."""
 
@@ -73,6 +77,8 @@ class ModelInfo(NamedTuple):
     """The inputs of a split model that are filled by the device that runs its last stage."""
     stated: StatedClasses = NOTHING_STATED
     """What the file of a detector states about its classes."""
+    feeds_back: bool = False
+    """See `Backend.feeds_back`."""
 
     @property
     def streams(self) -> bool:
@@ -102,10 +108,12 @@ class Stream:
     def __init__(self) -> None:
         self.mark = object()
         """Identifies the sequence since its last restart."""
+        self.peeks = False
+        """Whether the next inference only reads the state."""
 
     def restart(self) -> None:
         """Let the next inference begin from the model's initial state."""
-        self.mark = object()
+        self.mark, self.peeks = object(), False
 
 
 class WorkerLost(InferenceError):

@@ -13,8 +13,10 @@ from flockmq_agent.engine.results import (
     InputMissing,
     StateTooOld,
     TooLate,
+    Withheld,
     WorkerLost,
 )
+from flockmq_agent.world.state.own_programs import RESTARTING
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
@@ -51,6 +53,7 @@ class LoopStatistics:
         failed: Attempts that failed for another reason. Waiting for the inputs of the first decision is no failure.
         last_failure: The reason of the last failed attempt; empty if there was none.
         dropped: Readings that never reached the loop, by `DropCause`.
+        withheld: Results that were not used, because the robot may not move.
     """
 
     submitted: int
@@ -61,6 +64,7 @@ class LoopStatistics:
     failed: int
     last_failure: str
     dropped: Mapping[str, int]
+    withheld: int = 0
 
 
 class LoopCounters:
@@ -69,7 +73,7 @@ class LoopCounters:
     def __init__(self) -> None:
         self.submitted = 0
         self.superseded = 0
-        self._decided = 0
+        self._decided = self._withheld = 0
         self._late = self._stale = self._failed = 0
         self._dropped: Counter[str] = Counter()
         self._failures = 0  # consecutive failures; a repeated failure is logged once
@@ -80,12 +84,19 @@ class LoopCounters:
     def count_decision(self) -> None:
         """Count a decision, which ends a series of failures."""
         self._decided += 1
+        self._end_failures()
+
+    def _end_failures(self) -> None:
         self._failures, self._awaits_input = 0, False
         if self._was_incomplete:
             self._last_failure = ""
 
     def count_failure(self, problem: InferenceError) -> None:
-        """Count a failed attempt, and log it if the reason is new."""
+        """Count a failed attempt, and log it if the reason is new. A withheld result is not a failure."""
+        if isinstance(problem, Withheld):
+            self._withheld += 1
+            self._end_failures()
+            return
         failure = describe_failure(problem)
         self._late += isinstance(problem, TooLate)
         self._stale += isinstance(problem, StateTooOld)
@@ -95,7 +106,7 @@ class LoopCounters:
         )
         self._was_incomplete = isinstance(problem, InputIncomplete)
         self._awaits_input = isinstance(problem, StateTooOld)
-        if self._was_incomplete:
+        if self._was_incomplete or failure == RESTARTING:
             logger.debug("the model gives no result yet: %s", failure)
         elif not self._failures or failure != self._last_failure:
             logger.warning("the model gives no result: %s", failure)
@@ -139,6 +150,7 @@ class LoopCounters:
             failed=self._failed,
             last_failure=self._last_failure,
             dropped=dict(self._dropped),
+            withheld=self._withheld,
         )
 
 

@@ -135,6 +135,8 @@ class DeviceModels:
         """The followers, by the topic of their manifest."""
         self.status_names: set[str] = set()
         """The names on `model-status/` of the models and stages that this device tracks."""
+        self._statuses: dict[str, ModelStatus] = {}
+        """By topic: the status that this device has published last."""
         self._checks: dict[str, ManifestValidator] = {}
         """By model: the validator for uploads."""
         self.clients: list[FailoverClient] = []
@@ -194,6 +196,11 @@ class DeviceModels:
         if model not in self._checks:
             self._checks[model] = self._accepts(model, "")
         return follower
+
+    def on_status(self, topic: str) -> None:
+        """Publish a status of this device again if `fleet remove` has deleted it while the device was away."""
+        if topic in self._statuses and not self._local_device.node.retained_value(topic):
+            self._local_device.publish(topic, self._statuses[topic])
 
     def on_manifest(self, topic: str) -> None:
         """Pass the manifest that is now retained on a topic to its followers."""
@@ -274,6 +281,7 @@ class DeviceModels:
         topic = topic_names.model_status_topic(
             site=self._local_device.site, device=self._local_device.device, name=status.name
         )
+        self._statuses[topic] = status
         is_published = self._local_device.publish(topic, status)
         if status.state in RUNNING:
             self._emit(ModelActiveEvent(status.name, status.version, status.sha256))

@@ -39,6 +39,10 @@ class CrashReport(NamedTuple):
         """Return whether the crash still counts."""
         return now_s - self.at_s <= CALM_S
 
+    def explain(self, finding: ProblemFinding) -> ProblemFinding:
+        """Return an agent's problem with this crash as its reason. Another start would not help."""
+        return finding._replace(why=self.why, do=_CHECK_OUTPUT)
+
     def problem(self) -> ProblemFinding:
         """Return the problem of an agent that has crashed without having sent a heartbeat."""
         return ProblemFinding(

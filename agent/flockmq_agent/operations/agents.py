@@ -18,6 +18,8 @@ nothing. Only agents that subscribe to something which the model produces or dri
 `agent_subscriptions.py`).
 
 The states are also stored, so an agent that does not return after a restart of its device is lost, too.
+
+A robot stops while an agent on which it depends is not running (`world/state/own_programs.py`).
 """
 
 # ruff: noqa: D102 - `StateWriter` documents the overridden methods
@@ -54,11 +56,13 @@ from flockmq_agent.operations.refusals import HarmlessRefusal
 from flockmq_agent.operations.writer import CHECK_S, StateWriter
 from flockmq_agent.world.kinds.agents import KIND
 from flockmq_agent.world.kinds.registry import read_operation
+from flockmq_broker.api.topics import WILL_SENDER
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from flockmq_agent.contract.messages import Resources
+    from flockmq_agent.contract.operations import Operation
     from flockmq_agent.core.interfaces.agent_watch import AgentWatch
     from flockmq_agent.core.parts.base import Listeners
     from flockmq_agent.core.parts.context import PartContext
@@ -66,6 +70,8 @@ if TYPE_CHECKING:
 
 _STORED_PREFIX: Final = "agent "
 """An agent is stored in the node's database under this prefix and its id."""
+_STORED_PROGRAMS: Final = "own programs"
+"""The name of the stored value that says on which programs a robot depends."""
 DEPARTED_MAX: Final = 256
 """How many goodbyes a device remembers, so that it accepts their repetition by an MQTT will. An estimate."""
 GRACE_S_MAX: Final = 30.0
@@ -125,6 +131,26 @@ class LocalAgents(StateWriter, WatchesAgents):
         for agent_id, value in self._store.restored(_STORED_PREFIX).items():
             with suppress(msgspec.DecodeError):
                 self._agents[agent_id] = msgspec.json.decode(value, type=_Agent)
+        self._own_programs = context.world.own_programs
+        if context.config.is_robot:
+            self._own_programs.restore(
+                self._store.restored(_STORED_PROGRAMS).get("", b""),
+                {agent_id: agent.name or agent_id for agent_id, agent in self._agents.items()},
+                partial(self._store.set, _STORED_PROGRAMS),
+            )
+
+    def apply(self, operation: Operation) -> None:
+        """Call the method of an operation's verb. A will tells of a crash, so it releases no robot from its agent."""
+        agent_id = id_for(operation.arguments[0])
+        is_crash = operation.verb == "goodbye" and operation.sender == WILL_SENDER
+        if is_crash and self._own_programs.is_required(agent_id):
+            self._note_failure(agent_id)
+            return
+        super().apply(operation)
+        if operation.verb == "heartbeat":
+            self._own_programs.note_heartbeat(agent_id, operation.sender, time.monotonic_ns())
+        elif operation.verb == "restarting":
+            self._own_programs.note_restart(time.monotonic_ns())
 
     def heartbeat(self, name: str, timeout_s: float) -> None:
         """Note that an agent is alive. Its first heartbeat registers it, and each one sets its timeout anew."""
@@ -155,6 +181,7 @@ class LocalAgents(StateWriter, WatchesAgents):
             grace_until_s = min(self._delayed_until_s, last_seen_s + GRACE_S_MAX)
             if now_s - max(last_seen_s, grace_until_s) > agent.timeout_s:
                 self._update(agent_id, _Agent(agent.timeout_s, "lost", agent.name))
+                self._note_failure(agent_id)
         self._announce()
 
     def goodbye(self, name: str) -> None:
@@ -166,6 +193,7 @@ class LocalAgents(StateWriter, WatchesAgents):
         agent_id = id_for(name)
         self._last_seen_s.pop(agent_id, None)
         self.restarting(name)
+        self._own_programs.forget(agent_id)
         if self._agents.pop(agent_id, None):
             self._store.set(_STORED_PREFIX + agent_id, None)
             self._departed.append(agent_id)
@@ -181,6 +209,7 @@ class LocalAgents(StateWriter, WatchesAgents):
     def restarting(self, name: str) -> None:
         """Note that an agent was stopped on purpose, so that its ends so far are no crashes. It can still be lost."""
         agent_id = id_for(name)
+        self._note_failure(agent_id)
         self._ends.pop(agent_id, None)
         self._returned.discard(agent_id)
         self._up_since_s.pop(agent_id, None)
@@ -270,7 +299,9 @@ class LocalAgents(StateWriter, WatchesAgents):
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem for each agent that has exited, keeps crashing or is lost, and for one that never came."""
         now_s = time.monotonic()
-        crash = self._crash if self._crash and self._crash.is_recent(now_s) else None
+        crash = self._crash
+        if crash and not (crash.is_recent(now_s) or self._is_down_after_crash(now_s)):
+            crash = None
         findings = list(self._problems_of_known_agents(crash, now_s))
         yield from findings
         if crash and not findings and self._is_down_after_crash(now_s):
@@ -279,9 +310,11 @@ class LocalAgents(StateWriter, WatchesAgents):
             yield NOT_RUNNING
 
     def _is_down_after_crash(self, now_s: float) -> bool:
-        """Return whether a supervisor has reported a crash recently, and no heartbeat has come since."""
+        """Return whether a supervisor has reported a crash, and there has been no sign of the agent since."""
         crash, seen_s = self._crash, max(self._last_seen_s.values(), default=-math.inf)
-        return crash is not None and crash.is_recent(now_s) and seen_s < crash.at_s
+        if crash is None or seen_s >= crash.at_s:
+            return False
+        return crash.is_recent(now_s) or bool(self._agents) or not self._has_publishing_client()
 
     def _lacks_swarm_agent(self) -> bool:
         return bool(self._config.swarm) and not self._agents and not self._has_publishing_client()
@@ -296,7 +329,7 @@ class LocalAgents(StateWriter, WatchesAgents):
             if finding is None:
                 continue
             if crash and self._concerns(crash, agent_id) and crash.at_s >= ends.last_s:
-                finding = finding._replace(why=crash.why)
+                finding = crash.explain(finding)
             yield finding._replace(about=agent_id, explains_s=self._span_of_consequences(agent_id))
 
     def _concerns(self, crash: CrashReport, agent_id: str) -> bool:
@@ -321,8 +354,12 @@ class LocalAgents(StateWriter, WatchesAgents):
         return begin_s, last_seen_s + CONSEQUENCES_S if is_any_alive else math.inf
 
     def _make_room_for(self, name: str) -> None:
-        """Forget the lost agent that has been silent the longest. Raises OperationRefused if none is lost."""
-        lost_ids = [agent_id for agent_id, agent in self._agents.items() if agent.state == "lost"]
+        """Forget the lost, unneeded agent that has been silent the longest. Raises OperationRefused without one."""
+        lost_ids = [
+            agent_id
+            for agent_id, agent in self._agents.items()
+            if agent.state == "lost" and not self._own_programs.is_required(agent_id)
+        ]
         if not lost_ids:
             raise OperationRefused(
                 f"this device already has {AGENTS_MAX} agents, so {name} is not watched",
@@ -338,8 +375,13 @@ class LocalAgents(StateWriter, WatchesAgents):
         if previous is None or agent.state != previous.state:
             self._announce_soon()
 
+    def _note_failure(self, agent_id: str) -> None:
+        if agent := self._agents.get(agent_id):
+            self._own_programs.note_failure(agent_id, agent.name or agent_id)
+
     def _note_end(self, agent_id: str) -> None:
         """Count the end of an agent's connection, unless the agent may have given up waiting for this device."""
+        self._note_failure(agent_id)
         now_s = time.monotonic()
         was_delayed = now_s < self._delayed_until_s or self._operations.delays_agents()
         if agent_id in self._returned and not was_delayed:

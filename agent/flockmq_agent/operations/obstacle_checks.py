@@ -4,7 +4,8 @@ It reads the events, so it covers operations, Python's methods, sensors and raw 
 a distant obstacle may be meant, degrees may be the place of its observer, and a refusal would hide a real obstacle.
 
 One jump proves nothing, since trackers reuse ids and positions are noisy. But an id that stands for several objects
-keeps *returning* to the places that it has just left.
+keeps *returning* to the places that it has just left. The world finds the shared ids that collide between devices
+(`world/floor/shared_obstacles.py`).
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -22,6 +23,7 @@ from flockmq_agent.contract.messages import Obstacle, decode
 from flockmq_agent.core.config.tables.floor import FloorConfig, position_problem
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.world.floor.shared_obstacles import APART_M, RETURN_FRACTION
 from flockmq_agent.world.kinds.obstacles import degrees_in
 from flockmq_agent.world.kinds.registry import PREFIX
 from flockmq_agent.world.outcomes import Outcome
@@ -33,12 +35,9 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.core.parts.base import Listeners
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.world.views.view import Seen
     from flockmq_broker.api.topics import Delivered
 
-JUMP_M: Final = 1.0
-"""A shorter move is no jump: two detectors may differ by that much about one object."""
-RETURN_FRACTION: Final = 0.25
-"""A jump is a return if it ends within this fraction of its length from a place that was left."""
 PLACES_MAX: Final = 3
 """The places that an id remembers having left, which is enough for four cameras."""
 RETURNS_OF_CLIENTS: Final = 4
@@ -49,6 +48,8 @@ SHUTTLE_MPS: Final = 5.0
 """The speed at which a single source's object may really go back and forth: that of a forklift."""
 SHOWN_S: Final = 30.0
 """How long a warning outlasts its last cause, so that somebody can see it."""
+COLLISION_S: Final = 2.0
+"""How long two devices must disagree about a shared obstacle, so that one stray detection is no problem."""
 
 
 class _Place(NamedTuple):
@@ -83,7 +84,7 @@ class _Trail:
     def move(self, place: _Place, now_s: float) -> None:
         """Add the place of the next event."""
         jump_m = math.dist(self.place.position, place.position)
-        if jump_m > JUMP_M:
+        if jump_m > APART_M:
             near_m = RETURN_FRACTION * jump_m
             others = [one for one in self.left if math.dist(one.position, place.position) > near_m]
             if len(others) < len(self.left) and now_s - self.jumped_s < SHOWN_S:
@@ -102,6 +103,7 @@ class ObstacleChecks(Part):
         self._node, self._device = context.node, context.local_device.device
         self._floor = context.config.floor or FloorConfig()
         self._origin = Origin(self._floor.origin, self._floor.extent_m)
+        self._shared = context.world.floor_state.shared
         self._trails: dict[str, _Trail] = {}
         """By topic, the least recently reported first."""
 
@@ -118,6 +120,8 @@ class ObstacleChecks(Part):
         for check in self._beyond_extent, self._two_positions, self._several_objects:
             if finding := next(filter(None, map(check, reversed(trails))), None):
                 yield finding
+        if collision := next(self._shared.collisions(), None):
+            yield _collision_problem(*collision)
 
     def _on_event(self, message: Delivered, outcome: Outcome) -> None:
         if message.origin != self._device or outcome is not Outcome.APPLIED:
@@ -169,3 +173,17 @@ class ObstacleChecks(Part):
             f"it jumps between {trail.left[0]} and {trail.place}" + (names and f", reported by {names}"),
             f"give each program ids of its own, such as north-{trail.name} and south-{trail.name}", about="ids",
         )  # fmt: skip
+
+
+def _collision_problem(own: Seen, other: Seen) -> ProblemFinding:
+    here, there = (
+        _Place(seen.event.kind, (seen.event.x_m or 0.0, seen.event.y_m or 0.0))
+        for seen in (own, other)
+    )
+    return ProblemFinding(
+        "operation", f"{own.device} and {other.device} report different objects as the shared obstacle {own.name}",
+        f"{own.device} reports {here}, and {other.device} {there}",
+        f"leave out `shared`, or give each device names of its own, such as {own.device}-{own.name}; "
+        "if it is one object, check their poses",
+        about="shared ids", after_s=COLLISION_S,
+    )  # fmt: skip

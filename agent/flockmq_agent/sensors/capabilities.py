@@ -25,8 +25,11 @@ class AsksOthers(Protocol):
 class Commissioned(Protocol):
     """A camera, which remembers its view, and whose geometry a setting may override. Optional."""
 
-    def install(self, state: Path, *, moves: bool) -> None:
-        """Receive the state folder, and whether the device moves. Called once before `observations`."""
+    def install(self, state: Path, *, moves: bool, targets: Collection[str] = ()) -> None:
+        """Receive the state folder, whether the device moves, and the remembered classes in the camera's own words.
+
+        This is called once before `observations`.
+        """
 
     def override_options(self, values: Mapping[str, Any]) -> None:
         """See `ApplyOverride`."""

@@ -24,7 +24,9 @@ from flockmq_agent.contract.limits import (
 )
 from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
 from flockmq_agent.contract.payloads.alert import Alert
+from flockmq_agent.contract.payloads.floor import kind_name
 from flockmq_agent.contract.text.names import UNNAMED
+from flockmq_agent.core.config.tables.floor import FloorConfig, ObserverConfig
 from flockmq_agent.core.interfaces.commissioning import camera_setting
 from flockmq_agent.core.interfaces.sensor import WORKING_STATES
 from flockmq_agent.core.optional_names.fleet_models import HasFleetModels
@@ -177,7 +179,8 @@ class SensorsPart(Part, ReadsClientTopics):
         moves = bool(config.floor and config.floor.pose_reading)
         for name, sensor in self._context.sensors.items():
             if isinstance(sensor, Commissioned):
-                sensor.install(Path(config.state), moves=moves)
+                targets = _remembered_classes(config.floor, name)
+                sensor.install(Path(config.state), moves=moves, targets=targets)
                 self._parts.require(OverridesConfig).follow(
                     camera_setting(name), sensor.override_options
                 )
@@ -371,3 +374,12 @@ class SensorsPart(Part, ReadsClientTopics):
             for reading, silence in publisher.runner.silence.silent(time.monotonic()).items()
         }
         report |= {"silent_readings": silent} if silent else {}
+
+
+def _remembered_classes(floor: FloorConfig | None, observer: str) -> set[str]:
+    """Return the classes in `remember` as an observer names them, before its `rename`."""
+    if floor is None:
+        return set()
+    remembered = set(map(kind_name, floor.remember))
+    renames = floor.observers.get(observer or UNNAMED, ObserverConfig()).renames
+    return {kind for kind in (*remembered, *renames) if renames.get(kind, kind) in remembered}

@@ -182,7 +182,7 @@ class SensorRunner:
             problem = self._last_problem or problem
         state = self._state or self._checked_state(report_or_default.state)
         if state == HUNG:
-            problem = f"it has made no scan for over {self._sensor.ttl_ms} ms, so its objects have expired"
+            problem = f"it has made no scan for over {self._sensor.ttl_ms / 1000:g} s, so its objects have expired"
         return SensorState(
             report_or_default.source,
             state,

@@ -24,6 +24,9 @@ class TracksScans(Protocol[ScanT]):
     def has_unplaced(self) -> bool:
         """Whether the sensor has just detected something that has no usable position."""
 
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield that the sensor reports classes that it does not list."""
+
     def see(self, sightings: Sequence[Sighting], scan: FloorScan | None, captured_ns: int) -> ScanT:
         """Track one scan and publish its report. Pass the result to `follow_up` before the next scan."""
 

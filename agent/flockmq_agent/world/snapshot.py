@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from flockmq_agent.contract.catch_up import CAUGHT_UP
+from flockmq_agent.contract.members import Member, robots_among
 from flockmq_agent.contract.messages import (
     Alert,
     Hourly,
@@ -56,6 +57,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Other devices with a heartbeat that have not published `down`."""
     status: Mapping[str, Status]
     """By device: its status, published by the device itself or, if it is lost, by a neighbour."""
+    members: Mapping[str, Member] = {}
+    """By name: the devices of the fleet. A revoked one stays here until it is removed, but has no `status`."""
     obstacles: Mapping[tuple[str, str], Seen]
     """By (device, id): the obstacles that each device reports. Unlike `objects`, it may list one object twice."""
     models: Mapping[str, Model]
@@ -190,6 +193,11 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
             device == self.device or device not in self.status or self.status[device].state == "up"
         )
 
+    def robots(self) -> set[str]:
+        """Return the members that are robots, or whose kind is unknown. This device may be among them."""
+        heard = {name: resources.message for name, resources in self.resources.items()}
+        return robots_among(self.members, heard)
+
     def states(self, now_ns: int) -> dict[str, str]:
         """Return the state of each known device.
 
@@ -197,7 +205,11 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         its status is `up` but no heartbeat has arrived since this device started.
         """
         states = {"up": "unheard", "down": "stopped", "lost": "lost"}
-        by_device = {name: states[status.state] for name, status in self.status.items()}
+        by_device = {
+            name: states[member.state]
+            for name, member in self.members.items()
+            if name in self.status
+        }
         factor = self.patience_factor
         for name, peer in self.peers.items():
             by_device[name] = "up" if peer.is_alive(now_ns, factor) else "lost"

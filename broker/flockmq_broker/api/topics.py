@@ -29,6 +29,7 @@ if TYPE_CHECKING:
         RELEASE_SERVICE,
         RELEASE_TOPIC,
         SCAN_TOPIC,
+        WILL_SENDER,
         is_answer_topic,
         is_operation,
         observer_of,

@@ -44,8 +44,8 @@ BEST_EFFORT_PIECES_MS: Final = 10_000
 TOPIC_CHARACTERS_MAX: Final = 1024
 """Maximum topic length. MQTT allows 65,535 bytes, but real topics are far below a thousand, and retained maps store
 every topic."""
-LIFETIME_MS_MAX: Final = 2**32 - 1
-"""The longest lifetime that fits into a bundle header."""
+LIFETIME_MS_MAX: Final = 2**32 - 2
+"""The longest lifetime of a bundle. In a frame, the next number means that it does not expire."""
 PROPERTIES_BYTES_MAX: Final = 16 * 1024
 """Maximum size of the MQTT 5 properties of one message; AWS IoT accepts 8 KiB."""
 BUNDLE_BYTES_MAX: Final = 64 * 1024

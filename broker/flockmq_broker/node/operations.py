@@ -25,9 +25,10 @@ if TYPE_CHECKING:
 
     from flockmq_broker.node.problems import NodeProblems
 
-ApplyOperation: TypeAlias = "Callable[[str, bytes, bool], Future[None] | None]"
-"""A function that executes an operation, given its topic, its payload, and whether it will be acknowledged. It returns
-a future if the acknowledgement must wait for later turns."""
+ApplyOperation: TypeAlias = "Callable[[str, bytes, bool, str], Future[None] | None]"
+"""A function that executes an operation, given its topic, its payload, whether it will be acknowledged, and its
+sender. That is `client` and a client id, WILL_SENDER, or empty for this process. It returns a future if
+the acknowledgement must wait for later turns."""
 
 ECHOED_MAX: Final = 1_024
 """The maximum length of the topic and of the payload that a refusal quotes. Typical operations fit in full."""
@@ -76,7 +77,7 @@ class Operations:
             self._has_unsynced = False
             self._request_sync()
 
-    def apply(self, topic: str, payload: bytes, *, is_awaited: bool) -> None:
+    def apply(self, topic: str, payload: bytes, sender: str, *, is_awaited: bool) -> None:
         """Execute an operation. `is_awaited` says that its publisher waits for an acknowledgement.
 
         Raises:
@@ -85,7 +86,7 @@ class Operations:
         """
         self.unfinished = None
         try:
-            self.unfinished = self.agent(topic, payload, is_awaited)
+            self.unfinished = self.agent(topic, payload, is_awaited, sender)
         except InvalidOperation as rejection:
             self.report(topic, payload, rejection)
             raise

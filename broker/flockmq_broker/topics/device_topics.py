@@ -18,6 +18,8 @@ RELEASE_TOPIC: Final = "local/flockmq/release"
 """Request topic: releases this device from what it no longer knows. Its subtopics name any robot of the site."""
 RELEASE_SERVICE: Final = "flockmq-release"
 """The service through which a device passes an operator's request on to that robot."""
+WILL_SENDER: Final = "will"
+"""The sender of an operation that is a client's last will."""
 SCAN_TOPIC: Final = "local/flockmq/scan/"
 """Prefix of the topics on which programs publish their scans, each under its own name."""
 OBSERVER_CHARACTERS_MAX: Final = 15
@@ -26,7 +28,7 @@ _READING: Final = re.compile(r"flock/v1/[a-z0-9-]{1,32}/sensor/([^/]+)/([^/]+)")
 _ANSWERS: Final = re.compile(
     r"local/flockmq/(device|node|status|world|versions|settings|labels|released|removed|taught|explained"
     r"|readers|refused|obstacles|agents|catch-up|stop|picture|jpeg|camera|clock|gap|newest|operator-keys"
-    r"|inputs|(floor|setting|label)/.*|(count|set)/[^/]*)"
+    r"|start|inputs|(floor|setting|label)/.*|(count|set)/[^/]*)"
 )
 
 

@@ -7,7 +7,7 @@
                             With --force at the end, the settings need not fit the model that the device has
     watchdog                prints the arguments of the agent's watchdog, if the settings ask for one
     signs                   prints the signs that the running rover works: its heartbeats and results
-    trial SIGNS             waits until the restarted rover shows these signs again
+    trial SIGNS             waits until the restarted rover shows these signs again, and says if it may not move
 
 A step that fails prints the reason, and exits with status 1, or with 3 if the invitation is unusable.
 """
@@ -54,6 +54,9 @@ if TYPE_CHECKING:
 
 NEXT_CONFIG: Final = Path("device.toml.next")
 REAL_HARDWARE: Final = "real_hardware"
+WITHHELD: Final = (
+    "the rover does not move until `flockmq swarm go`, so its agent has not been tried with results"
+)
 
 
 class Accepted(msgspec.Struct, frozen=True):
@@ -137,7 +140,10 @@ def check(new: str, installed: str, *, force: bool = False) -> str:
 def _pretends(folder: Path) -> bool:
     """Return whether a folder's agent looks for real hardware, as the template's does, and will find none."""
     agent = folder / "agent.py"
-    seeks = agent.is_file() and f'find_spec("{REAL_HARDWARE}")'.encode() in agent.read_bytes()
+    search = (
+        rf'find_spec\("{REAL_HARDWARE}"\)|from rover_control import .*\brun\b|rover_control\.run\b'
+    )
+    seeks = agent.is_file() and re.search(search.encode(), agent.read_bytes()) is not None
     return seeks and PathFinder.find_spec(REAL_HARDWARE, [str(folder)]) is None
 
 
@@ -196,7 +202,10 @@ def main() -> None:
             case ["signs"]:
                 sys.stdout.buffer.write(msgspec.json.encode(current_signs()))
             case ["trial", signs]:
-                sys.exit(run_trial(msgspec.json.decode(signs, type=SignsOfWork)) or 0)
+                if missing := run_trial(msgspec.json.decode(signs, type=SignsOfWork)):
+                    sys.exit(missing)
+                if (activity := read_activity(FILE)) and activity.is_withheld:
+                    sys.stdout.write(WITHHELD)
             case _:
                 sys.exit(__doc__)
     except EnrolmentFailed as error:

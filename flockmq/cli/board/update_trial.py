@@ -2,6 +2,8 @@
 
 Agents are counted, and any result of the rover's own model counts, so an update may rename either. Results are required
 only if they came regularly, since a model that answers rare events may have nothing to say during the trial.
+
+The restart ends the rover's permit, so results also count if they are withheld.
 """
 
 from __future__ import annotations
@@ -30,12 +32,24 @@ class SignsOfWork(msgspec.Struct, frozen=True, omit_defaults=True):
     agents: tuple[str, ...] = ()
     """The names of the agents that send heartbeats."""
     has_results: bool = False
+    has_withheld_results: bool = False
+    """Only for 0.16.0: its trial ignores this field. Going back would fail otherwise, since it runs no model without a
+    permit."""
+
+    @property
+    def has_any_results(self) -> bool:
+        """Whether the model gives results regularly."""
+        return self.has_results or self.has_withheld_results
 
 
 def signs_in(activity: Activity) -> SignsOfWork:
     """Return the signs of work that a device has recorded."""
-    recent_results = sum(activity.at_s - at_s < REGULAR_S for at_s in activity.results_s)
-    return SignsOfWork(tuple(activity.living_agents()), has_results=recent_results > 1)
+    is_regular = sum(activity.at_s - at_s < REGULAR_S for at_s in activity.results_s) > 1
+    return SignsOfWork(
+        tuple(activity.living_agents()),
+        has_results=is_regular and not activity.is_withheld,
+        has_withheld_results=is_regular and activity.is_withheld,
+    )
 
 
 class UpdateTrial:
@@ -61,8 +75,8 @@ class UpdateTrial:
         if len(beating) < len(self._before.agents):
             silent = ", ".join(name for name in self._before.agents if name not in beating)
             return f"no heartbeats come from {silent}"
-        has_results = signs_in(activity).has_results and activity.results_s[-1] > self._began_s
-        if self._before.has_results and not has_results:
+        has_results = signs_in(activity).has_any_results and activity.results_s[-1] > self._began_s
+        if self._before.has_any_results and not has_results:
             return f"the model gives no results: {activity.why_no_results or 'it gets no readings'}"
         return ""
 

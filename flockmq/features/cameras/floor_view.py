@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from flockmq.features.cameras.geometry.bodies import BoxLocator
+from flockmq.features.cameras.geometry.bodies import BORDER, BoxLocator
 from flockmq.features.cameras.geometry.camera import Camera, axes_of
 from flockmq.features.cameras.geometry.fitting import fit_camera, may_be_squeezed
 from flockmq.features.cameras.geometry.ground import (
@@ -23,7 +23,7 @@ from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorScan
 from flockmq_agent.world.floor.geometry import contains
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Collection, Iterable, Sequence
 
     from flockmq.features.cameras.detection.detections import Detection
     from flockmq.features.cameras.geometry.ground import Flags
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 HEIGHTS_M: Final = {"person": 1.7}
 """Heights that need no setting. Only a kind with a height can be placed by its top while its foot is hidden."""
+TARGET_HEIGHT_M: Final = 0.1
+"""The size that a robot's coverage assumes for a remembered class without `heights_m`: that of a can."""
 SIDE_MIN: Final = 1e-4
 """A box that is thinner than this fraction of the image has no pixel, as when it was clipped to the border."""
 REACH: Final = 1.25
@@ -52,6 +54,10 @@ TOO_SMALL: Final = (
     "lies where objects are too small for the detector; "
     "use a larger model input or a narrower lens, or lower pixels_min if your model finds smaller objects"
 )
+NO_TARGETS: Final = (
+    f"is too far away for the detector to find a target of {TARGET_HEIGHT_M:g} m on it; "
+    "tilt the camera further down, or give the height of each remembered class in heights_m"
+)
 
 
 def heights_of(options: Options) -> dict[str, float]:
@@ -66,13 +72,18 @@ class FloorView:
         options: The camera's options, with `floor` or `height_m`.
         aspect: Aspect ratio (width / height) of the camera's frames.
         pixels: Width and height of a frame in the detector's input, if they are known.
+        targets: The remembered classes of a camera on a robot.
 
     Attributes:
         warning: What is questionable about the floor, as the end of a sentence with the remedy; empty if nothing is.
     """
 
     def __init__(
-        self, options: Options, aspect: float, pixels: tuple[int, int] | None = None
+        self,
+        options: Options,
+        aspect: float,
+        pixels: tuple[int, int] | None = None,
+        targets: Collection[str] = (),
     ) -> None:
         self.shape = aspect, pixels
         self._score_min = options.score_min
@@ -99,6 +110,15 @@ class FloorView:
             self.warning = flaw or calibration_warning(options.floor, options.lens, camera)
         else:
             self.warning = flaw = "" if covers else OUT_OF_VIEW
+        detected = set(map(kind_name, options.kinds)) or targets
+        unsized = sorted(
+            kind for kind in targets if kind in detected and kind not in self._heights_m
+        )
+        self._targets, small = targets, None
+        if unsized:
+            least_m = min(height_m, TARGET_HEIGHT_M)
+            small = covered_ground(camera, reach_m, least_m, pixels, options.pixels_min)
+            self.warning = self.warning or ("" if small else NO_TARGETS)
         self._scan = FloorScan(
             camera.pose,
             covers or None,
@@ -106,6 +126,8 @@ class FloorView:
             is_whole=not flaw,
             moves_with_device=True,
             height_m=max(float(camera.position[2]) * (1 - camera.height_error), 0.0),
+            small_kinds=tuple(unsized),
+            small_covers=small or None,
         )
         self._scanned: dict[tuple[str, Box], list[FloorPlace]] = {}
         """The places of the last scan's boxes."""
@@ -131,8 +153,16 @@ class FloorView:
             places = self._scanned[kind, box] = self._locate(name, box, boxes)
             if places:
                 other = places[1] if len(places) > 1 else None
+                is_cut_off = name in self._targets and box[2] > 1 - BORDER
                 placed.append(
-                    FloorDetection(name, *places[0], ids.get(box, ""), is_weak=is_weak, other=other)
+                    FloorDetection(
+                        name,
+                        *places[0],
+                        ids.get(box, ""),
+                        is_weak=is_weak,
+                        other=other,
+                        is_cut_off=is_cut_off,
+                    )
                 )
             elif not is_weak and self._ends_on_covered_ground(box):
                 unplaced.append(name)

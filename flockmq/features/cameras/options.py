@@ -158,7 +158,8 @@ class Options(CameraKeys, frozen=True):
     which needs a level camera and an object in full view. Positions on the map follow from `floor` or `height_m`."""
     heights_m: dict[str, Annotated[float, Meta(gt=0, le=100)]] = msgspec.field(default_factory=dict)
     """The real height of each class, as in `{ forklift = 2.2 }`. It is used to estimate the distance of an obstacle,
-    and the map position of an object whose base is hidden. Default: 1.5 for distances; on the map, 1.7 for a person."""
+    and the map position of an object whose base is hidden. Default: 1.5 for distances; on the map, 1.7 for a person.
+    On a robot, a class in `remember` without a height is searched for as if it were 0.1 m tall."""
     mean: Annotated[float, Meta(ge=-1_000, le=1_000)] = 127.5
     """The input of an `ssd` is (pixel - `mean`) / `deviation`, where pixel values range from 0 to 255."""
     deviation: Annotated[float, Meta(ge=0.001, le=1_000)] = 127.5

@@ -21,7 +21,7 @@ from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation, Sight
 from flockmq_broker.api.runtime import EvictionPolicy
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Collection, Iterable, Iterator, Sequence
 
     from flockmq.features.cameras.detection.detections import Detection
     from flockmq.features.cameras.options import Options
@@ -77,6 +77,8 @@ class Scene:
         """The confirmed objects, including lost ones: these stay obstacles until they are gone, but do not count."""
         self.always_counts = False
         """Whether to count kinds whatever the options say, since each version of the detector has its own format."""
+        self.targets: Collection[str] = ()
+        """The remembered classes, if the camera is on a robot."""
         self.name = ""
         """The name of the sensor in device.toml; empty if it has none."""
 
@@ -109,7 +111,7 @@ class Scene:
         self.crossed.update((line, direction) for line, direction, _ in crossed)
         self._crossed_by_kind.update(crossed)
         if self._options.is_placed and (self.floor is None or self.floor.shape != (aspect, pixels)):
-            self.floor = FloorView(self._options, aspect, pixels)
+            self.floor = FloorView(self._options, aspect, pixels, self.targets)
         self.newest = FrameBoxes(captured_ns, detections, aspect, self._options, self.floor)
         scan = self.floor.scan(detections, tracks, self._counted_kinds) if self.floor else None
         sightings = tuple(self._sighting(track, lens) for track in tracks)

@@ -44,7 +44,7 @@ from flockmq.features.cameras.scene import OBJECTS_NAME, FrameBoxes, Scene
 from flockmq.features.cameras.setting import overridden
 from flockmq.features.cameras.sight.blindness import Blindness
 from flockmq.features.cameras.sight.check import SightCheck
-from flockmq.features.cameras.sight.faults import NO_DETECTOR, TOO_SLOW
+from flockmq.features.cameras.sight.faults import NO_DETECTOR, SILENT, TOO_SLOW
 from flockmq.features.cameras.sight.repeats import allowed_pause_ms
 from flockmq.features.cameras.sight.view_file import ViewFile
 from flockmq.features.cameras.tracking.lens import Lens
@@ -80,6 +80,9 @@ __all__ = ["CameraSensor", "Options", "make"]
 BLIND_S: Final = 30.0
 """Time without a model result after which the camera counts as `away`. A model that starts or changes needs some
 seconds. An estimate."""
+SILENT_S: Final = 3.0
+"""Time without a frame after which a silent camera counts as `away`, although its source is still open. Wi-Fi often
+stalls for a second or two. An estimate."""
 NO_DETECTOR_S: Final = 3.0
 """How long a camera may wait for its model before that is a problem. A stored version starts sooner. An estimate."""
 
@@ -225,7 +228,7 @@ class CameraSensor:
         """See `KnowsName.take_name`."""
         self._scene.name = name
 
-    def install(self, state: Path, *, moves: bool) -> None:
+    def install(self, state: Path, *, moves: bool, targets: Collection[str] = ()) -> None:
         """See `Commissioned.install`."""
         if self._options.height_m and not (moves or self._options.floor):
             raise SensorError(
@@ -234,6 +237,7 @@ class CameraSensor:
             )
         if self._detector.file is not None:
             self._detector.file.runner.install(state)
+        self._scene.targets = targets if moves else ()
         self._view_file = None if moves else ViewFile(state / f"view-{self._scene.name or UNNAMED}")
         self._sight = SightCheck(self._options, self._view_file.views if self._view_file else None)
 
@@ -319,11 +323,16 @@ class CameraSensor:
             yield ProblemFinding("sensor", what, why, do, about=name, after_s=NO_DETECTOR_S)
         elif self._capture and (report := self.report()).state == "away":
             capture_state = self._capture.statistics().state
-            if capture_state == "delivering":
+            if capture_state == "delivering" and not self._is_silent:
                 do = "frames are arriving, so check its detector and the devices that run it"
             elif capture_state != "away" or not (do := advice_for(self._source, "source")):
                 return
             yield ProblemFinding("sensor", f"{name} is silent", report.last_problem, do, about=name)
+
+    @property
+    def _is_silent(self) -> bool:
+        pause_s = (time.monotonic_ns() - self._taken_ns) / 1e9
+        return self._blindness.fault is SILENT and pause_s >= SILENT_S
 
     def count_results(self) -> int:
         """See `CountsResults.count_results`."""
@@ -355,6 +364,8 @@ class CameraSensor:
             state, problem = "away", problem or "its model has produced no result for any frame"
         if state == "delivering" and self._options.is_placed and (fault := self._sight.fault):
             state, problem = IMPAIRED, fault.why
+        if state == "delivering" and self._taken_ns and self._is_silent:
+            state, problem = "away", SILENT.why
         return SensorReport(
             self._source.shown, state, problem, counters, self._detector.source.runs_on()
         )
@@ -481,7 +492,11 @@ class CameraSensor:
         observations = self._scene.see(
             self._detections, lens, frame.captured_ns, frame.aspect, (width, height)
         )
-        self._newest = self._sight.credible(observations, self._scene.floor)
+        finds_objects = any(each.score >= options.score_min for each in self._detections)
+        finds_objects |= any(not track.missed for track in self._scene.objects)
+        self._newest = self._sight.credible(
+            observations, self._scene.floor, finds_objects=finds_objects
+        )
         if self.pictures is not None:
             self.pictures.fault = self._sight.state
             self.pictures.see(frame, self._scene.objects, self._scene.crossed)

@@ -20,20 +20,24 @@ from flockmq.features.floor_tracker.report_pacer import ReportPacer
 from flockmq.features.floor_tracker.report_size import tracks_that_fit
 from flockmq.features.floor_tracker.scan_placer import ScanPlacer
 from flockmq.features.floor_tracker.tracker import FloorTracker, TrackerSettings
+from flockmq.features.floor_tracker.unproven_classes import UnprovenClasses
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX, kind_name
 from flockmq_agent.contract.text.names import UNNAMED
+from flockmq_agent.core.config.own_sensors import own_sensors
 from flockmq_agent.core.config.tables.floor import FloorConfig, ObserverConfig
 from flockmq_agent.core.interfaces.commissioning import camera_setting
+from flockmq_agent.sensors.floor.part import START_S
 from flockmq_agent.sensors.floor.scan_faults import RecentUnplaced
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from flockmq.features.floor_tracker.scan_placer import PlacedScan
-    from flockmq_agent.contract.payloads.floor import Track, TrackReport, Unplaced
+    from flockmq_agent.contract.payloads.floor import Landmark, Track, TrackReport, Unplaced
     from flockmq_agent.core.interfaces.sensor import FloorScan, Sighting
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.sensors.floor.poses import PoseHistory
     from flockmq_agent.world.floor.view import Floor
 
@@ -43,7 +47,7 @@ that are not there."""
 PROGRAM: Final = (1, 0.8)
 """The same for other sensors and programs. Their first sighting is trusted."""
 STANDING_ACCELERATION_MPS2: Final = 0.2
-"""The default for the kinds in `remember`, which move only when they are carried."""
+"""The default for the kinds in `remember`, while they are carried."""
 
 
 class TrackedScan(NamedTuple):
@@ -79,13 +83,20 @@ class FloorObserver:
         self._floor_config = context.config.floor or FloorConfig()
         self._config = self._floor_config.observers.get(name or UNNAMED, ObserverConfig())
         self._standing = {kind_name(kind) for kind in self._floor_config.remember}
+        self._poses, self._pose_due_s = poses, time.monotonic() + START_S
         self._placer = ScanPlacer(
-            context.config.floor, self._config, poses, reject, self._world.floor_state.hall_of
+            context.config.floor,
+            self._config,
+            poses,
+            self._reject_unless_early,
+            self._world.floor_state.hall_of,
         )
         self._tracker: FloorTracker | None = None
         """Created at the first scan, which tells whether the sensor is a camera."""
         self._pacer = ReportPacer(ttl_ms)
-        self._landmarks = LandmarkKeeper(self._standing)
+        self._landmarks = LandmarkKeeper(self._standing, self._world.floor_state.landmarks)
+        observers = own_sensors(context.config, age_max_ms=0).observers
+        self._unproven = UnprovenClasses(name or UNNAMED, self._standing, observers)
         self._events = EventSightings(name)
         self._unplaced = RecentUnplaced()
         self._held_ids = HeldIds()
@@ -98,7 +109,7 @@ class FloorObserver:
             scan = scan._replace(is_whole=False)
         interpretation = self._placer.safer_interpretation(scan)
         sightings = self._placer.safer_sightings(interpretation, sightings, scan, captured_ns)
-        placed = self._placer.place(sightings, scan, captured_ns)
+        placed = self._unproven.applied_to(self._placer.place(sightings, scan, captured_ns))
         self._held_ids.note(placed, self._tracker.tracks.values() if self._tracker else ())
         unplaced = self._unplaced.update(placed.unplaced, time.monotonic_ns())
         if placed.is_blind:  # the last objects expire, but the coverage ends at once
@@ -146,16 +157,24 @@ class FloorObserver:
     @property
     def has_unplaced(self) -> bool:
         """Whether the sensor has just detected something that has no usable position."""
-        return self._unplaced.update(None, time.monotonic_ns()) is not None
+        is_recent = self._unplaced.update(None, time.monotonic_ns()) is not None
+        return is_recent and not self._placer.unlisted.is_in_last_scan
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        """Yield that the sensor reports classes that it does not list."""
+        return self._placer.unlisted.problems(self._name or UNNAMED)
 
     def follow_up(self, scan: TrackedScan) -> list[Sighting]:
         """Publish a scan's landmarks, and return its sightings for obstacle events, in floor coordinates."""
         placed, tracks, floor = scan
         if floor is None or self._tracker is None:
             return placed.sightings
-        if self._standing:
-            self._publish_landmarks(placed, tracks, floor)
         own = self._tracker.tracks
+        if self._standing:
+            scan_ms = (
+                self._local_device.now_ms() - (time.monotonic_ns() - placed.at_ns) // 1_000_000
+            )
+            self._publish_landmarks(self._landmarks.changes(placed, scan_ms, tracks, own, floor))
         numbered = (
             track
             for track in tracks
@@ -163,12 +182,20 @@ class FloorObserver:
         )
         return self._events.of(placed, tracks, numbered, floor)
 
+    def _reject_unless_early(self, what: str, reason: str) -> None:
+        """Report a refused value, unless its scan has merely overtaken the robot's first pose."""
+        is_early = self._poses.own is None and time.monotonic() < self._pose_due_s
+        if not (is_early and reason == self._poses.why_unknown()):
+            self._reject(what, reason)
+
     def _new_tracker(self, *, is_camera: bool) -> FloorTracker:
         accelerations = dict.fromkeys(self._standing, STANDING_ACCELERATION_MPS2)
         for kind, acceleration in self._floor_config.accelerations_mps2.items():
             accelerations[kind_name(kind)] = acceleration
         witness = is_camera if self._config.needs_witness is None else self._config.needs_witness
-        settings = TrackerSettings(*(DETECTOR if is_camera else PROGRAM), witness, accelerations)
+        settings = TrackerSettings(
+            *(DETECTOR if is_camera else PROGRAM), witness, accelerations, self._standing
+        )
         return FloorTracker(
             self._local_device.device, self._name, settings, self._local_device.node.incarnation
         )
@@ -185,8 +212,8 @@ class FloorObserver:
                 report,
             )
 
-    def _publish_landmarks(self, scan: PlacedScan, tracks: Sequence[Track], floor: Floor) -> None:
-        for object_id, landmark in self._landmarks.changes(tracks, scan.covers, floor, scan.at_ns):
+    def _publish_landmarks(self, changes: Sequence[tuple[str, Landmark | None]]) -> None:
+        for object_id, landmark in changes:
             topic = topic_names.landmark_topic(site=self._local_device.site, object_id=object_id)
             if landmark is None:
                 self._local_device.delete(topic)

@@ -12,6 +12,7 @@ from flockmq_agent.world.floor.cautious import MISSED_MS
 from flockmq_broker.api.topics import TTL_MS_MAX
 
 if TYPE_CHECKING:
+    from flockmq.features.floor_tracker.rest import Rest
     from flockmq.features.tracking.kalman import ConstantVelocityFilter
     from flockmq_agent.contract.payloads.floor import Point, TrackState
     from flockmq_agent.core.interfaces.sensor import FloorDetection
@@ -68,6 +69,8 @@ class OwnTrack:
     """See `Track.expected_at`."""
     has_returned: bool = False
     """Whether the track began where a repeated one had just ended."""
+    rest: Rest | None = None
+    """For an object of a class in `remember`: whether it is being carried."""
 
     @property
     def is_repeated(self) -> bool:
@@ -185,6 +188,7 @@ class OwnTrack:
             (round(x * 100) / 100, round(y * 100) / 100) if off_m > DETECTION_OFF_M else None,
             self._second_place(),
             shift=self.detection.shift_m,
+            is_cut_off=self.detection.is_cut_off,
         )  # fmt: skip
 
 

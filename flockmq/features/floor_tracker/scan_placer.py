@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.features.floor_tracker.ambiguous_ages import AgedPoses, common_coverage
 from flockmq.features.floor_tracker.last_view import LastView
+from flockmq.features.floor_tracker.unlisted_classes import UnlistedClasses
 from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME, Unplaced, kind_name
 from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.core.config.tables.floor import FloorConfig, position_problem
@@ -119,6 +120,7 @@ class ScanPlacer:
         self._hall_of, self._occluders = hall_of, Occluders(NO_HALL)
         self._view = LastView(config, poses if self._floor.pose_reading else None)
         self._renames = config.renames
+        self.unlisted = UnlistedClasses(config)
 
     def place(
         self, sightings: Sequence[Sighting], scan: FloorScan | None, at_ns: int
@@ -126,7 +128,10 @@ class ScanPlacer:
         """Return a scan on the floor. What cannot be placed is passed to `reject`."""
         # A sensor that knows nothing of floors, on a device without one, may use any frames and any extent.
         is_strict = self._is_configured or scan is not None
-        sightings, scan = self._in_fleet_words(sightings, scan or FloorScan())
+        scan = scan or FloorScan()
+        if self.unlisted.note(sightings, scan):
+            scan = scan._replace(unplaced=(*scan.unplaced, ANY_KIND))
+        sightings, scan = self._in_fleet_words(sightings, scan)
         self._frame = self._frame or self._first_frame(sightings, scan)
         stated = scan
         if scan.moves_with_device and self._floor.pose_reading:
@@ -287,6 +292,9 @@ class ScanPlacer:
                     for detection in detections
                 )
         kinds = tuple(sorted(set(map(kind_name, kinds)))[:KINDS_MAX])
+        if scan.small_kinds:
+            small = {kind_name(self._renamed(kind)) for kind in scan.small_kinds}
+            scan = scan._replace(small_kinds=tuple(sorted(small)[:KINDS_MAX]))
         return sightings, scan._replace(kinds=kinds, detections=detections)
 
     def _renamed(self, kind: str) -> str:

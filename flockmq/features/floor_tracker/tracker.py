@@ -11,6 +11,8 @@ For each scan, the observer
 Most detections of a quick sensor simply continue a track (`continued_tracks.py`), and skip step 3. Steps 1 and 2 then
 take only the surroundings of the other detections, and all tracks after each `REGROUP_NS`.
 
+Objects that stand still keep the ids of their landmarks, which outrank those of mere tracks (`shifted_ids.py`).
+
 Each detection that is not weak ends in a track, or is counted in `skipped`.
 
 Other observers' tracks thus choose the id, but never move this observer's estimate. Observers that first see an object
@@ -29,6 +31,8 @@ from collections import deque
 from itertools import count
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
 
 from flockmq.features.floor_tracker.ambiguity import resolved
 from flockmq.features.floor_tracker.continued_tracks import continued_tracks
@@ -51,6 +55,8 @@ from flockmq.features.floor_tracker.own_track import (
     VELOCITY_HITS,
     OwnTrack,
 )
+from flockmq.features.floor_tracker.rest import REST_ACCELERATION_MPS2, Rest, rounder
+from flockmq.features.floor_tracker.shifted_ids import is_elsewhere, mistaken_ids, shifted_ids
 from flockmq.features.tracking.assignment import assign
 from flockmq.features.tracking.kalman import ConstantVelocityFilter
 from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, TRACKS_MAX, Track
@@ -63,7 +69,7 @@ from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.view import Floor
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Collection, Iterable, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Coverage, Point, TrackState
     from flockmq_agent.core.interfaces.sensor import FloorDetection
@@ -119,6 +125,8 @@ class TrackerSettings(NamedTuple):
     """Whether the detector gives false detections, so that others who look at the same place must confirm them."""
     accelerations_mps2: Mapping[str, float]
     """By kind, for those that do not move like people."""
+    standing: Collection[str] = ()
+    """The kinds that are remembered as landmarks."""
 
 
 class FloorTracker:
@@ -144,6 +152,7 @@ class FloorTracker:
         """The detections of the last scan that are too far from the last one with their id."""
         self._ended: deque[OwnTrack] = deque(maxlen=ENDED_MAX)
         self._views = Views(Floor(""), self._me, None)
+        self._floor = Floor("")
         self._witnesses: list[Observing] = []
         """The observers that may cover a track of the last scan, if this one needs witnesses."""
         self._numbers = count(1)
@@ -169,7 +178,16 @@ class FloorTracker:
 
         With `keeps_places`, a detection with two possible places keeps both, even if a known object is at one.
         """
-        self._views = Views(floor, self._me, covers)
+        self._views, self._floor = Views(floor, self._me, covers), floor
+        if standing := self._settings.standing:
+            detections = [
+                each._replace(covariance=rounder(each.covariance))
+                if each.kind in standing
+                else each
+                for each in detections
+            ]
+        if floor.same_as:
+            self._follow_twins(floor.same_as)
         at_ns = max(at_ns, self._at_ns)
         elapsed_s = (at_ns - self._at_ns) / 1e9
         self._gap_s = min(elapsed_s, GAP_S_MAX) if self._at_ns else GAP_S_MAX / 2
@@ -186,7 +204,7 @@ class FloorTracker:
         if not keeps_places:
             detections = resolved(detections, expected.values())
         for track in self.tracks.values():
-            track.filter.predict(elapsed_s, self._process_noise(track.kind))
+            track.filter.predict(elapsed_s, self._process_noise(track.kind, track.rest))
             track.misses += 1
         self._at_ns, self.skipped = at_ns, 0
         # A merge may have ended a continued track.
@@ -217,6 +235,9 @@ class FloorTracker:
                 self._ended.append(track)
         for detection in left:
             self._follow(detection, self._new_id(), None)
+        if self._settings.standing and self._floor.landmarks and (expected or left):
+            self._rename({key: self._new_id() for key in mistaken_ids(self.tracks, covers, floor)})
+            self._rename(shifted_ids(self.tracks, self._settings.standing, floor))
         if self._settings.needs_witness:
             places = [(track.filter.x, track.filter.y) for track in self.tracks.values()]
             self._witnesses = floor.observers_near(Circle.around(places))
@@ -270,12 +291,29 @@ class FloorTracker:
         }
         return len(devices) >= WITNESSES
 
-    def _process_noise(self, kind: str) -> float:
+    def _process_noise(self, kind: str, rest: Rest | None = None) -> float:
+        if kind in self._settings.standing and not (rest and rest.is_carried):
+            return REST_ACCELERATION_MPS2**2
         return self._settings.accelerations_mps2.get(kind, ACCELERATION_MPS2) ** 2
 
     def _new_id(self) -> str:
         number = min(self._highest + 1, NUMBER_MAX)
         return f"{number}-{short_hash(f'{self._seed}/{next(self._numbers)}')}"
+
+    def _rename(self, new_ids: Mapping[str, str]) -> None:
+        for track in [self.tracks.pop(old_id) for old_id in new_ids]:
+            track.object = new_ids[track.object]
+            self.tracks[track.object] = track
+
+    def _follow_twins(self, same_as: Mapping[str, str]) -> None:
+        """Give the track of a duplicate landmark the id that the map shows, or a new one if another track has that."""
+        for twin in [object_id for object_id in self.tracks if object_id in same_as]:
+            self._rename({twin: self._new_id() if same_as[twin] in self.tracks else same_as[twin]})
+
+    def _rank(self, object_id: str) -> tuple[bool, tuple[int, str]]:
+        """Return a key that sorts first the id that stays in a merge. Robots may have claimed a landmark's."""
+        is_lasting = object_id in self._floor.landmarks or object_id.startswith("0-")
+        return not is_lasting, seniority(object_id)
 
     # Step 1: prediction
 
@@ -300,6 +338,12 @@ class FloorTracker:
             expected[object_id] = self._expect(expected[object_id].observed_tracks[:-1], at_ns)
             self._set_apart(self.tracks.pop(object_id), expected, at_ns)
         self._merge(expected, at_ns)
+        for object_id in self.tracks.keys() & expected.keys() if self._settings.standing else ():
+            track, fused = self.tracks[object_id], expected[object_id]
+            if track.kind in self._settings.standing and len(fused.observed_tracks) > 1:
+                # The errors of others' poses would shift the object towards its neighbour.
+                alone = self._expect([self._as_observed(track, at_ns)], at_ns)
+                expected[object_id] = replace(fused, estimate=alone.estimate, spread=alone.spread)
         return expected
 
     def _predict(
@@ -335,7 +379,8 @@ class FloorTracker:
                     object_id, landmark.kind, landmark.position, (0, 0), standing, "hidden"
                 )
                 groups[object_id] = [ObservedTrack("", "", "", stand_in, at_ns, at_ns)]
-        return {key: self._expect(groups[key], at_ns) for key in sorted(groups, key=seniority)}
+        ordered = sorted(groups, key=self._rank if self._floor.landmarks else seniority)
+        return {key: self._expect(groups[key], at_ns) for key in ordered}
 
     def _must_split(self, object_id: str, expected: Expected, at_ns: int) -> bool:
         """Return whether an own track is not the object that others see under its id, and count its scans apart."""
@@ -421,7 +466,7 @@ class FloorTracker:
             if len(ids) == 1:
                 continue
             senior, junior = sorted(
-                ids, key=lambda object_id: (not expected[object_id].is_body, seniority(object_id))
+                ids, key=lambda object_id: (not expected[object_id].is_body, self._rank(object_id))
             )
             if self._may_merge(senior, junior, expected):
                 merged_into[junior] = senior
@@ -453,6 +498,10 @@ class FloorTracker:
         """Return whether nothing shows that two objects at one place are two."""
         one, other = expected[senior], expected[junior]
         if other.is_body or not one.in_sight_of.isdisjoint(other.in_sight_of):
+            return False
+        if senior in self._floor.landmarks and junior in self._floor.landmarks:
+            return False  # `world/floor/twins.py` has found them to be two
+        if junior in self.tracks and is_elsewhere(self.tracks[junior], senior, self._floor):
             return False
         if senior in self.tracks and junior in self.tracks:
             lost, survivor = sorted((self.tracks[senior], self.tracks[junior]), key=_by_detection)
@@ -595,7 +644,9 @@ class FloorTracker:
         track = self.tracks.get(object_id)
         if track is not None:
             track.note_surprise(detection, self._at_ns)
-        if track is not None and track.distance(detection) <= GATE:
+        if track is not None and track.rest is not None:
+            track.filter = track.rest.updated(track.filter, x, y, covariance)
+        elif track is not None and track.distance(detection) <= GATE:
             track.filter.update(x, y, covariance)
         else:  # a new track, or one that had followed something else
             noise = self._process_noise(kind)
@@ -616,6 +667,7 @@ class FloorTracker:
                     object_id, kind, started, number, self._at_ns, self._at_ns, detection
                 )
                 track.has_returned = any(map(track.is_return_of, self._ended))
+                track.rest = Rest((x, y)) if kind in self._settings.standing else None
                 self.tracks[object_id] = track
             else:
                 self.skipped += 1

@@ -305,8 +305,7 @@ class HistoryFile:
     ) -> dict[str, dict[int, ValueSummary]]:
         """Return the per-minute summaries of `paths` from `since` to `until`, in minutes since 1970.
 
-        With `by_hour`, each finished hour is a single summary at the middle of the hour, which is 50 times faster to
-        read.
+        With `by_hour`, each hour is a single summary at its first minute, which is 50 times faster to read.
         """
         slots = {self._slots[path]: path for path in paths if path in self._slots}
         summaries: defaultdict[int, defaultdict[int, list[ValueSummary]]]
@@ -320,12 +319,12 @@ class HistoryFile:
                 if row is None:
                     continue
                 if by_hour:
-                    summaries[slot][start + HOUR // 2].append(ValueSummary(*row))
+                    summaries[slot][start].append(ValueSummary(*row))
                     continue
                 for at, summary in unpack(row[0]):
                     summaries[slot][start + at].append(summary)
         for at, slot, summary in self._minutes(slots):
-            summaries[slot][at].append(summary)
+            summaries[slot][at - at % HOUR if by_hour else at].append(summary)
         return {
             path: {
                 at: merged(summaries[slot][at])

@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 
 Level: TypeAlias = Literal["good", "bad", "note"]
 
+_LASTING_FAULTS: Final = ("dark", "frozen")
+"""The faults of a camera that are events, although its frames keep arriving."""
+
 
 class JournalEvent(NamedTuple):
     """An entry in the journal, such as a lost device or a new alert."""
@@ -65,6 +68,8 @@ class EventJournal:
         self.seconds: deque[LatencySample] = deque(maxlen=SECONDS_MAX)
         self.figures: dict[str, Any] = {}
         """This device's own figures for the page: message rate, problems and links."""
+        self._sensor_faults: dict[tuple[str, str], str] = {}
+        """The fault that was last announced, by device and sensor."""
         self.on_event: Callable[[JournalEvent], None] | None = None
         """Called with each new event."""
         self._number = 0
@@ -183,17 +188,21 @@ class EventJournal:
     def _compare_sensors(self, before: Snapshot, now: Snapshot) -> None:
         if now.resources is before.resources:
             return
+        known, self._sensor_faults = self._sensor_faults, {}
         for device, heard in now.resources.items():
-            previous = before.resources.get(device)
-            was = silent_sensors(previous.message.sensors) if previous is not None else []
-            states = heard.message.sensors
+            states, blind = heard.message.sensors, heard.message.blind
             silent = silent_sensors(states)
-            for name in silent:
-                if name not in was:
-                    text = f"{name} of {device} is silent"
-                    self.add("device", "bad", text)
-            for name in was:
-                if name not in silent and name in states:
+            for name in states:
+                was = known.get((device, name), "")
+                if blind.get(name) in _LASTING_FAULTS:
+                    fault = blind[name]
+                else:  # any other blindness is often too brief for an event, but is not a recovery
+                    fault = "silent" if name in silent else was if name in blind else ""
+                self._sensor_faults[device, name] = fault
+                if fault and fault != was:
+                    level: Level = "bad" if name in silent else "note"
+                    self.add("device", level, f"{name} of {device} is {fault}")
+                elif was and not fault:
                     self.add("device", "good", f"{name} of {device} delivers again")
 
     def _compare_alerts(self, before: Snapshot, now: Snapshot) -> None:

@@ -12,11 +12,14 @@ readable. A damaged file is replaced by a new one. `flockmq status` shows either
 from __future__ import annotations
 
 import asyncio
+import math
 import sqlite3
 import time
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
 
 from flockmq.features.history.blocks import ValueSummary, merged
 from flockmq.features.history.database import (
@@ -58,9 +61,19 @@ FILE: Final = "history.sqlite"
 _MINUTE_MS: Final = 60_000
 RETRY_S: Final = 5.0
 """Retry interval for a disk that could not be written. The value is an estimate, not measured."""
-_RECENT: Final = 10
 _LARGEST: Final = 1e300
 """Largest recorded magnitude. Sums of larger values could overflow to infinity."""
+
+
+class Series(msgspec.Struct, frozen=True):
+    """How one value has changed."""
+
+    now: int
+    """The present minute on this device's clock, in minutes since 1970."""
+    step: int
+    """How many minutes each point summarises. A step without readings has no point."""
+    points: list[tuple[int, float, float, float]]
+    """Minutes from the point's start to `now`, minimum, mean and maximum; oldest first."""
 
 
 class _Aggregate:
@@ -177,26 +190,22 @@ class HistoryRecorder:
             self._writing = asyncio.ensure_future(self._write())
         self._minute = minute
 
-    async def read(
-        self, paths: Collection[str], minutes: int, points: int
-    ) -> dict[str, list[tuple[int, float, float, float]]]:
-        """Return downsampled time series of the given values.
+    async def read(self, paths: Collection[str], minutes: int, points: int) -> dict[str, Series]:
+        """Return the time series of the given values, by path.
+
+        The resolution depends on the time since a value's first minute in the range, so a new value has fine points in
+        every range.
 
         Args:
             paths: The paths of the values, such as `sensor/pump/motor/rms`.
             minutes: How far to look back.
-            points: Maximum number of points per value. A point may summarise several minutes.
-
-        Returns:
-            By path: (minutes ago, minimum, mean, maximum) for each point, oldest first.
+            points: Into how many steps that time may be divided.
         """
         now = self._wall_ms() // _MINUTE_MS
         loop = asyncio.get_running_loop()
-        step = -(-minutes // points)
-        series = await loop.run_in_executor(
-            self._thread, self._read, paths, now - minutes, now, step >= HOUR
+        return await loop.run_in_executor(
+            self._thread, self._read_series, paths, now - minutes, now, points
         )
-        return {path: _downsample(points, now, step) for path, points in series.items()}
 
     def paths(self) -> Collection[str]:
         """Return the paths of the values that have a slot in the history."""
@@ -286,18 +295,24 @@ class HistoryRecorder:
         self._problem = ""
         return set(file.paths)
 
-    def _read(
-        self,
-        paths: Collection[str],
-        since: int,
-        until: int,
-        by_hour: bool,  # noqa: FBT001 - an executor passes no keywords
-    ) -> dict[str, dict[int, ValueSummary]]:
+    def _read_series(
+        self, paths: Collection[str], since: int, now: int, points: int
+    ) -> dict[str, Series]:
+        by_hour = _step(since, now, points) >= HOUR
+
+        def step_of(summaries: Iterable[int]) -> int:
+            return _step(min(summaries, default=since), now, points)
+
         try:
-            return self._opened().read(paths, since, until, by_hour=by_hour)
+            file = self._opened()
+            found = file.read(paths, since, now, by_hour=by_hour)
+            if by_hour and (new := [path for path in found if step_of(found[path]) < HOUR]):
+                first = min(min(found[path]) for path in new)
+                found |= file.read(new, first, now)
         except (sqlite3.Error, OSError, ValueError) as error:
             self._fail(error)
             return {}
+        return {path: _series(each, now, step_of(each)) for path, each in found.items()}
 
     def _read_stops(self, before_ms: int, count: int) -> list[StoredStop]:
         try:
@@ -364,18 +379,17 @@ def _is_item(field: str) -> bool:
     return any(level.isdecimal() for level in field.split("."))
 
 
-def _downsample(
-    minutes: dict[int, ValueSummary], now: int, step: int
-) -> list[tuple[int, float, float, float]]:
-    """Downsample to one point per `step` minutes.
+def _step(since: int, now: int, points: int) -> int:
+    """Return the minutes of one point: a divisor or a multiple of an hour, so that no stored hour is split."""
+    step = max(1, math.ceil((now - since) / points))
+    while HOUR % step and step % HOUR:
+        step += 1
+    return step
 
-    With steps of an hour or more, the latest hour keeps finer points, or the chart of a new value would be empty.
-    """
-    steps: dict[tuple[int, int], list[ValueSummary]] = {}
+
+def _series(minutes: dict[int, ValueSummary], now: int, step: int) -> Series:
+    """Merge the summaries of each `step` minutes into one point."""
+    steps: dict[int, list[ValueSummary]] = {}
     for at, summary in minutes.items():
-        size = _RECENT if step >= HOUR and at > now - HOUR else step
-        steps.setdefault((at - at % size, size), []).append(summary)
-    return [
-        (max(0, now - at - size // 2), *merged(summaries))
-        for (at, size), summaries in sorted(steps.items())
-    ]
+        steps.setdefault(at - at % step, []).append(summary)
+    return Series(now, step, [(now - at, *merged(each)) for at, each in sorted(steps.items())])

@@ -61,6 +61,8 @@ SECONDS: Final = 5.0
 """Default length of the recent period from which a lesson takes its examples."""
 TEACHER_CHARACTERS_MAX: Final = 64
 """Maximum length of a teacher's name; longer names are truncated."""
+CURRENT_S: Final = 10.0
+"""How long the dashboard shows the label of the newest result as the current one. An estimate."""
 POLL_S: Final = 5.0
 """Interval at which the running version is checked if there are no readings."""
 
@@ -120,6 +122,8 @@ class Learner:
         """The reason for each ignored lesson, by device."""
         self._current_label = ""
         """The label of the newest result."""
+        self._current_ns = 0
+        """When the input of that result was captured."""
         self._published_label = ""
         """The label that was last published on LABEL_TOPIC."""
         self._problem = "the model has not run yet"
@@ -166,6 +170,7 @@ class Learner:
         self._recent.add(decision.captured_ns, model_input, vector)
         nearest = self._votes.nearest(vector, now=True)
         self._current_label = nearest.label if nearest is not None else ""
+        self._current_ns = decision.captured_ns
         return self._current_label
 
     # Called for user requests.
@@ -255,6 +260,8 @@ class Learner:
             ]
             self._own.change(label, [])
             await self._teach_own()
+            if label_key(self._current_label) == label_key(label):
+                self._current_label = ""
         return TeachingResult(lessons[-1].label, sum(lesson.examples for lesson in lessons))
 
     def wake(self) -> None:
@@ -269,6 +276,7 @@ class Learner:
 
     def report(self) -> dict[str, Any]:
         """Return all labels, with their teachers and the number of held-out examples that are recognised."""
+        age_s = (time.monotonic_ns() - self._current_ns) / 1e9
         labels = []
         teachers = self._votes.labels()
         for name, spellings in sorted(teachers.items()):
@@ -292,7 +300,7 @@ class Learner:
             "model": self._name,
             "version": self._manifest.version if self._manifest is not None else None,
             "share": self._config.share,
-            "now": self._current_label,
+            "now": self._current_label if age_s < CURRENT_S else "",
             "problem": self._problem,
             "labels": labels,
             "unfit": self._incompatible_labels(),

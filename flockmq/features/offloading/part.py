@@ -42,7 +42,11 @@ class OffloadingPart(InferencePart, HasFleetModels):
         )
         self.fleet_models = shared.models
         if ask is not None and own is not None:
-            own.run_through(partial(shared.client, ask), is_split=bool(ask.stages))
+            own.run_through(
+                partial(shared.client, ask),
+                is_split=bool(ask.stages),
+                is_published_elsewhere=ask.decide_at is not None,
+            )
         for client in self.models.clients:
             if own is None or client is not own.client:
                 client.remember_edge_tpu(Path(config.state))

@@ -91,7 +91,7 @@ class Rule:
     def use(self, config: RuleConfig) -> None:
         """Apply the limits and times of `config` from now on."""
         self.for_ns = int(config.for_s * _S)
-        self.pause_ns = int(config.pause_s * _S)
+        self.pause_ns = int((config.pause_s or 0) * _S)
         self.silent_ns = None if config.silent_s is None else int(config.silent_s * _S)
         self._config = config
         self._equals = _parsed(config.equals)

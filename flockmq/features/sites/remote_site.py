@@ -121,6 +121,9 @@ class RemoteSiteView:
             if _is_state(topic, payload) or classify(topic).name == "obstacle":
                 yield topic, payload, qos
 
+    def retained_entry(self, _topic: str) -> None:
+        """Return None, since this device does not store the retained values of other sites."""
+
     # Messages.
 
     def begin(self) -> None:

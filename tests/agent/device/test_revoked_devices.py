@@ -96,7 +96,6 @@ def assert_one_world(fleet):
 
 @pytest.mark.slow
 @pytest.mark.long_cases(keep_every=3)
-@pytest.mark.interpreted
 @pytest.mark.parametrize("tags", ["mac", "signed"])
 @pytest.mark.parametrize("is_replaced", [False, True])
 def test_old_and_new_boards_agree_on_the_obstacles_of_a_revoked_device(tags, is_replaced):
@@ -118,7 +117,6 @@ def test_old_and_new_boards_agree_on_the_obstacles_of_a_revoked_device(tags, is_
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_status_that_nobody_could_refute_does_not_silence_a_successor():
     async def story(fleet):
         a, b = await start(fleet, "ab")
@@ -137,7 +135,6 @@ def test_status_that_nobody_could_refute_does_not_silence_a_successor():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_absent_device_and_its_readings_outlast_the_revocation_of_its_reporter():
     async def story(fleet):
         a, b, c = await start(fleet, "abc")
@@ -160,7 +157,6 @@ def test_absent_device_and_its_readings_outlast_the_revocation_of_its_reporter()
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_report_made_after_the_revocation_is_never_deleted():
     async def story(fleet):
         links = [set(each) for each in ("ca", "cd", "ab", "bd")]
@@ -187,7 +183,6 @@ def test_report_made_after_the_revocation_is_never_deleted():
 
 @pytest.mark.slow
 @pytest.mark.long_cases(keep_every=3)
-@pytest.mark.interpreted
 @pytest.mark.parametrize("tags", ["mac", "signed"])
 @pytest.mark.parametrize("end", ["kill", "stop"])
 def test_clients_learn_that_a_revoked_device_is_lost_and_get_no_empty_message(tags, end):
@@ -209,7 +204,6 @@ def test_clients_learn_that_a_revoked_device_is_lost_and_get_no_empty_message(ta
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_stopped_device_never_shows_as_lost_in_the_world_when_it_is_revoked():
     async def story(fleet):
         a, _, c = await start(fleet, "abc")
@@ -226,7 +220,6 @@ def test_stopped_device_never_shows_as_lost_in_the_world_when_it_is_revoked():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_status_of_a_revoked_device_reaches_a_new_board_behind_a_hub(monkeypatch):
     link_up = Mesh.link_up
 
@@ -249,7 +242,6 @@ def test_status_of_a_revoked_device_reaches_a_new_board_behind_a_hub(monkeypatch
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_farewell_of_a_revoked_board_does_not_hide_that_its_successor_is_lost():
     async def story(fleet):
         (a,) = await start(fleet, "a")
@@ -274,7 +266,6 @@ def test_farewell_of_a_revoked_board_does_not_hide_that_its_successor_is_lost():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_device_that_knows_of_its_own_revocation_does_not_repeat_its_reports():
     async def story(fleet):
         a, b = await start(fleet, "ab")
@@ -300,7 +291,6 @@ async def problems_during(fleet, seconds):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_nobody_is_blamed_when_a_wiped_board_returns_after_revocations():
     async def story(fleet):
         a, b, _ = await start(fleet, "abc")
@@ -319,7 +309,6 @@ def test_nobody_is_blamed_when_a_wiped_board_returns_after_revocations():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_wiped_board_that_is_revoked_suspects_its_own_certificate():
     async def story(fleet):
         a, b, _ = await start(fleet, "abc")

@@ -14,7 +14,6 @@ from tests.support.networks import two_machines
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.interpreted,
     pytest.mark.skipif(not Kind.ONNX.is_installed, reason="no ONNX Runtime"),
     pytest.mark.skipif(shutil.which("ip") is None, reason="no iproute2"),
 ]

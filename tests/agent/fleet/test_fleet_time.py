@@ -14,7 +14,7 @@ from flockmq_broker.mesh.clocks.clock import wall_ms_of
 from sim.devices.releases import PRESENT, release
 from sim.lives.fleet import DAY_S, run_fleet
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+pytestmark = pytest.mark.slow
 
 NIGHT_S, YEAR_S = 14 * 3_600, 365 * DAY_S
 OPEN, DONE = 1, 2

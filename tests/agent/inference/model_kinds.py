@@ -85,6 +85,13 @@ def joining():
     return build(nodes, inputs, outputs, [("w", weights(4, 3))])
 
 
+def fed_back_accumulator():
+    """Return a model that adds its inputs up, if its output `after` is fed back into `before`."""
+    nodes = [node("Add", ["before", "x"], ["after"]), node("Identity", ["after"], ["y"])]
+    ends = [[(name, FLOAT, [1, 1]) for name in end] for end in (("x", "before"), ("y", "after"))]
+    return build(nodes, *ends)
+
+
 def voice_detector():
     """Return a model with Silero VAD's interface. Its output is the sum of all samples so far, times the rate."""
     nodes = [

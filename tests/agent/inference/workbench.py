@@ -13,6 +13,7 @@ from flockmq.device import Device
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.inference.consumer_check.part import ConsumerCheckPart
 from flockmq_agent.models.packages.package import read_package
+from tests.agent.fleet.stop_signal.robots import with_permit
 from tests.agent.models.follow import payload
 from tests.support.waiting import until
 
@@ -59,7 +60,8 @@ class Workbench:
             )
         path = self.folder / f"{name}.toml"
         path.write_text(f'device = "{name}"\n{top}\n[broker]\nport = 0\n{tables}')
-        async with Device(load(path)) as device:
+        device = Device(config := load(path))
+        async with with_permit(device) if config.is_robot else device:
             yield Running(device)
 
 

@@ -7,6 +7,7 @@ from functools import cache
 
 import msgspec
 
+from flockmq_agent.core.interfaces.agent_watch import AgentsVerdict
 from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.core.signed_documents.kinds import MODEL
 from flockmq_agent.core.signed_documents.restorer import ManifestRestorer
@@ -33,6 +34,7 @@ from flockmq_agent.models.rollout.acceptance import (
 )
 from flockmq_agent.models.rollout.follower import ModelFollower
 from flockmq_agent.models.rollout.follower_context import FleetStatus, FollowerContext
+from flockmq_agent.models.rollout.input_fit import ModelInputs, ResultCounts
 from flockmq_agent.models.transfer.content_store import ContentStore
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.identity.member import Role, WallClockReading
@@ -202,7 +204,8 @@ class FollowerHarness:
         self.idle = idle
         self.statuses = []
         self.fleet = FleetStatus(frozenset(), {})
-        self.mismatch = ""
+        self.mismatch = self.stop = ""
+        self.agents = AgentsVerdict()
         self.put_back = []
         self.client = FailoverClient(limits or InferenceLimits())
         self.store = ContentStore(directory / "models-store")
@@ -229,10 +232,14 @@ class FollowerHarness:
                 lambda: self.follower._topic_payload,
             ).restore,
             library.protect,
+            inputs=ModelInputs(results=lambda: ResultCounts(len(self.decided), self.withheld)),
+            watch_agents=lambda: lambda _: self.agents,
         )
         self.follower = ModelFollower(self.client, library, acceptance, around)
         self.decided = []
-        self.loop = InferenceLoop(self.client, self._fill, self._decide)
+        self.loop = InferenceLoop(
+            self.client, self._fill, self._decide, why_withheld=lambda: self.stop
+        )
         self.submitted = 0
 
     def _fill(self, reading, into):
@@ -241,6 +248,10 @@ class FollowerHarness:
 
     def _decide(self, decision):
         self.decided.append(decision)
+
+    @property
+    def withheld(self):
+        return self.loop.statistics().withheld
 
     @property
     def status(self):
@@ -256,10 +267,10 @@ class FollowerHarness:
         """Submit a reading after each decision, until cancelled."""
         while True:
             if self.follower.active is not None and not self.idle:
-                decided = len(self.decided)
+                decided = len(self.decided) + self.withheld
                 self.submitted += 1
                 self.loop.submit_nowait(time.monotonic_ns())
-                await until(lambda n=decided: len(self.decided) > n, "a decision")
+                await until(lambda n=decided: len(self.decided) + self.withheld > n, "a decision")
             await asyncio.sleep(0.001)
 
     async def wait_for_status(self, version, state, running=...):

@@ -12,9 +12,11 @@ from flockmq_agent.models.rollout.canary_selection import (
     FALLEN_MAX,
     ROUND_NS,
     SETTLE_NS,
+    UNTRIED,
     CanarySelection,
     PeerStatus,
 )
+from flockmq_agent.models.rollout.input_fit import ResultCounts
 
 S = 1_000_000_000
 WINDOW_S = 30.0
@@ -47,6 +49,22 @@ def canaries(fraction, names=NAMES, statuses=None, now_ns=SETTLE_NS):
 )
 def test_number_of_canaries_is_the_fraction_rounded_up(fraction, count):
     assert len(canaries(fraction)) == count
+
+
+@pytest.mark.parametrize(
+    ("results", "count"),
+    [([(5, 0), (6, 0), (6, 0)], 1), ([(5, 0), (6, 0), (6, 1)], 9), ([(0, 0)] * 3, 9)],
+    ids=["driving", "stopped", "without a version"],
+)
+def test_canary_that_may_not_move_releases_no_robots_that_drive(results, count):
+    going = 0
+    for name in NAMES[1:]:
+        selection, others = rollout(name, 0.1), [other for other in NAMES if other != name]
+        statuses = waiting(*others) | {"d0": PeerStatus("active", UNTRIED)}
+        for counts in results:
+            selection.note_results(ResultCounts(*counts))
+        going += selection.decide(others, statuses, SETTLE_NS).state == "go"
+    assert going == count
 
 
 def test_all_devices_start_at_once_without_canaries():

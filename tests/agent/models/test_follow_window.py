@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq_agent.core.interfaces.agent_watch import AgentsVerdict
 from flockmq_agent.core.interfaces.backend import NoRoom
 from flockmq_agent.engine.failover_client import FailoverClient
 from flockmq_agent.engine.model_kinds import Kind
@@ -12,6 +13,7 @@ from flockmq_agent.models.manifest import RolloutPolicy, StageRequirements, Vari
 from flockmq_agent.models.rollout import follower as follower_module
 from flockmq_agent.models.rollout import trial_runner
 from flockmq_agent.models.rollout import version_switcher as running_module
+from flockmq_agent.models.rollout.canary_selection import UNTRIED
 from flockmq_agent.models.rollout.follower import IDLE
 from flockmq_agent.models.rollout.input_fit import ModelInputs
 from flockmq_agent.models.rollout.trial_runner import CRASHED_BOOTS_MAX
@@ -343,3 +345,56 @@ async def test_idle_version_says_so_until_its_first_inference(tmp_path, models, 
         assert it.status.state == "active"
         it.idle = False
         await until(lambda: not it.status.reason, "that it is not")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("failure", "outcome"), [("", ("active", "2")), ("it is lost", ("rolled-back", "1"))]
+)
+async def test_window_on_withheld_results_ends_but_is_repeated_after_the_go(
+    tmp_path, models, monkeypatch, failure, outcome
+):
+    monkeypatch.setattr(follower_module, "UNTRIED_CHECK_S", 0.05)
+    first, second = good(models), good(models, "2", OTHER, rollout=SHORT)
+
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, first)
+        it.stop, it.agents = "it is stopped", AgentsVerdict(failure)
+        it.follower.on_manifest(payload(second, 2))
+        assert (await it.wait_for_status("2", "active", "2")).reason == UNTRIED
+        assert it.follower._acceptance.last_good().manifest.version == "1"
+        it.stop = ""
+        await until(lambda: it.status.reason != UNTRIED, "the repeated window")
+        assert (await it.wait_for_status("2", *outcome)).reason != UNTRIED
+
+
+@pytest.mark.slow
+async def test_stop_does_not_hide_an_agent_that_the_version_has_ended(tmp_path, models):
+    first, second = good(models), good(models, "2", OTHER, rollout=SHORT)
+
+    async with running_follower(tmp_path, models) as it:
+        it.agents = AgentsVerdict(is_open=True)
+        await watch(it, first, second)
+        await until(lambda: it.follower.version_of(it.decided[-1].model.sha256) == "2", "version 2")
+        it.stop = "it is stopped"
+        await until(lambda: it.withheld, "a withheld result")
+        it.agents = AgentsVerdict("it is lost")
+        await it.wait_for_status("2", "rolled-back", "1")
+        assert ("2", "active") not in it.states
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "rollout", [RolloutPolicy(), RolloutPolicy(health_window_s=0.3, is_urgent=True)]
+)
+async def test_version_that_needs_no_proof_is_kept_while_results_are_withheld(
+    tmp_path, models, rollout
+):
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, good(models))
+        it.stop = "it is stopped"
+        it.follower.on_manifest(payload(good(models, "2", OTHER, rollout=rollout), 2))
+        assert not (await it.wait_for_status("2", "active", "2")).reason
+        await until(
+            lambda: it.follower._acceptance.last_good().manifest.version == "2", "version 2"
+        )

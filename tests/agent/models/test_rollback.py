@@ -176,7 +176,8 @@ async def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
     with pytest.raises(NoDevice) as told:
         await prepared.publish()
     assert str(told.value) == (
-        "the broker closed the connection; version 1 may have been published anyway, so repeat this with "
+        "the outcome is unknown: the version was sent and may have taken effect, but the broker closed the "
+        "connection; check with `flockmq model status`, or repeat this with "
         "`flockmq model rollback forecast --to 1`: without --to, it could go back one version too far"
     )
 

@@ -47,7 +47,7 @@ def lone_writer(cls, local_device):
             node=local_device.node,
             world=local_device.world,
             parts=parts,
-            config=None,
+            config=Config(device="a", site=SITE),
         )
     )
 
@@ -64,12 +64,15 @@ class OneDevice:
         self.is_full, self.commits, self._retained = False, 0, {}
         self.node = SimpleNamespace(
             device="a", incarnation=incarnation, has_restored=True, has_stopped=False, operation_values=self.disk,
+            stored_values=self.disk,
             read_back=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=(), listeners=[]),
             retained_value=self._retained.get, watch_events=lambda _: None,
             clock=lambda: clock(next(_CLOCKS)), ingress=SimpleNamespace(has_neighbours=lambda: False),
             take_dated_events=dict,
+            clients=SimpleNamespace(list_clients=list),
             committed=self._committed, effects=SimpleNamespace(stored=self._committed, delays_clients=False),
             clock_state=SimpleNamespace(may_lag=False),
+            demand=SimpleNamespace(has_client_subscribers=lambda _: False),
             operations=SimpleNamespace(),
         )  # fmt: skip
         local_device = SimpleNamespace(
@@ -109,7 +112,7 @@ class OneDevice:
 
     def on_message(self, topic, payload, *, is_awaited=False):
         """Apply a client's operation, by default at QoS 0."""
-        return self.node.operations.agent(topic, payload, is_awaited)
+        return self.node.operations.agent(topic, payload, is_awaited, "client")
 
     def deliver(self, message):
         """Apply a message to the world, and tell the parts."""

@@ -8,7 +8,7 @@ from flockmq_agent.contract.catch_up import CATCH_UP_S
 from sim.devices.releases import LAST, PRESENT, release
 from sim.lives.fleet import run_fleet
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+pytestmark = pytest.mark.slow
 
 HOUR_S = 3_600
 YESTERDAY = [

@@ -8,6 +8,7 @@ import pytest
 from flockmq_agent.contract.limits import AGENTS_MAX
 from flockmq_agent.core.parts.events import LinkChangedEvent
 from flockmq_agent.operations.agents import GRACE_S_MAX, LocalAgents
+from flockmq_agent.world.reducer import World
 from tests.agent.operations.one_device import OneDevice, lone_writer
 from tests.agent.operations.swarm import merged, problems, send, swarm
 from tests.broker.mesh.hostile_neighbour import containers
@@ -145,7 +146,7 @@ async def test_agents_are_announced_again_for_a_new_link(has_agent, is_up, has_s
 
 async def test_agents_that_have_said_goodbye_take_bounded_memory():
     local_device = SimpleNamespace(
-        site="s", device="a", node=SimpleNamespace(has_stopped=True), world=None
+        site="s", device="a", node=SimpleNamespace(has_stopped=True), world=World("s", "a")
     )
     agents = lone_writer(LocalAgents, local_device)
     sizes = []

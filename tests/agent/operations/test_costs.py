@@ -1,24 +1,20 @@
 """Operations cost no more messages and syncs than their promises need."""
 
 import asyncio
-import json
-import time
 
 import aiomqtt
 import pytest
 
 from flockmq.device import Device
-from flockmq_agent.contract.limits import DEFERRED_REPORT_MS
-from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.mesh.wire.fanout import FULL_FANOUT, UPDATE, mark_of
 from tests.agent.operations.one_device import OneDevice
-from tests.agent.operations.swarm import LOCAL, merged, swarm
+from tests.agent.operations.reports import REPORT, rock
+from tests.agent.operations.swarm import LOCAL, swarm
 from tests.support.power import Disk
 from tests.support.waiting import DEADLINE_S, until
 
 virtual = pytest.mark.virtual_time
-REPORT = LOCAL + "obstacle/r/report"
 OPERATIONS = [
     ("obstacle/r/report", '{"kind": "rock", "x": 3, "y": 1}'),
     ("obstacle/r/remove", ""),
@@ -32,18 +28,6 @@ OPERATIONS = [
     ("agent/driver/heartbeat", "600"),
     ("agent/driver/goodbye", ""),
 ]
-
-
-def rock(ttl_s=5, x=3, kind="rock", **more):
-    return json.dumps({"kind": kind, "x": x, "y": 1, "ttl_s": ttl_s} | more).encode()
-
-
-async def repeat(report, seconds, period_s=0.25):
-    """Report again and again, and return the time of the last report."""
-    for _ in range(round(seconds / period_s)):
-        await asyncio.sleep(period_s)
-        report()
-    return time.monotonic()
 
 
 @virtual
@@ -81,126 +65,6 @@ async def test_only_a_large_fleet_sends_moves_along_the_tree(devices, marks):
             node.settings.set_fleet_size(devices)
             await fleet.device("a").report_obstacle("r", "rock", x, 1)
         assert [mark_of(each) for each in headers if each and each.lane == 3] == marks
-
-
-@virtual
-@pytest.mark.parametrize(("ttl_s", "events"), [(1, 40), (2, 14), (5, 5), (60, 5)])
-async def test_unchanged_obstacle_stays_with_few_events_and_ends_with_its_last_report(
-    ttl_s, events
-):
-    async with OneDevice() as device:
-
-        def is_shown():
-            device.world.expire_until(time.monotonic_ns())
-            return bool(device.world.snapshot().obstacles)
-
-        def report():
-            assert is_shown() or not device.published
-            device.on_message(REPORT, rock(ttl_s))
-
-        last_s = await repeat(report, 10)
-        assert len(device.published) <= events
-        await asyncio.sleep(ttl_s - 0.01)
-        assert is_shown()
-        await asyncio.sleep(last_s + ttl_s + 0.01 - time.monotonic())
-        assert not is_shown()
-        # No event outlives its report, so the obstacle ends in time even if the device has died.
-        assert all(json.loads(each.payload)["ttl_ms"] <= 1_000 * ttl_s for each in device.published)
-
-
-@virtual
-@pytest.mark.parametrize(
-    "change", [{"x": 3.01}, {"kind": "pit"}, {"ttl_s": 6}, {"ttl_s": 4}, {"colour": "red"}]
-)
-async def test_changed_report_is_published_at_once_and_replaces_a_deferred_one(change):
-    async with OneDevice() as device:
-        for payload in rock(), rock(), rock(**change):
-            device.on_message(REPORT, payload)
-        assert len(device.published) == 2
-        await asyncio.sleep(3)
-        assert len(device.published) == 2
-
-
-@virtual
-async def test_acknowledged_report_is_never_deferred():
-    async with OneDevice() as device:
-        for _ in range(3):
-            device.on_message(REPORT, rock(), is_awaited=True)
-        assert len(device.published) == 3
-
-
-@virtual
-async def test_removal_ends_a_deferred_report():
-    async with OneDevice() as device:
-        await repeat(lambda: device.on_message(REPORT, rock()), 1)
-        device.on_message(LOCAL + "obstacle/r/remove", b"")
-        await asyncio.sleep(4)
-        assert (len(device.published), device.newest.state) == (2, "gone")
-
-
-@virtual
-async def test_deferred_report_outlasts_a_full_mesh_and_is_published_at_a_stop():
-    async with OneDevice() as device:
-        await repeat(lambda: device.on_message(REPORT, rock()), 1)
-        device.is_full = True
-        await asyncio.sleep(DEFERRED_REPORT_MS / 1_000)
-        device.is_full = False
-        await asyncio.sleep(1)
-        assert len(device.published) == 2
-        device.on_message(REPORT, rock(x=4))
-        device.on_message(REPORT, rock(x=4))
-        await device.part.writers["obstacle"].stop()
-        assert len(device.published) == 4
-
-
-@virtual
-async def test_deferred_report_shares_the_turn_of_a_move():
-    async with OneDevice() as device:
-        for step in range(6):
-            device.on_message(LOCAL + "obstacle/m/report", rock(x=step))
-            device.on_message(REPORT, rock())
-            await asyncio.sleep(0.45)
-        assert len(device.published) == 8
-        assert len({each.published_ns for each in device.published}) == 6
-
-
-@virtual
-@pytest.mark.slow
-async def test_deferred_report_keeps_its_time():
-    async with swarm("a", "b", floor={}) as fleet:
-        a, b = fleet.device("a"), fleet.device("b")
-        last_s = await repeat(
-            lambda: a.node.ingress.client_publish(REPORT, rock(60), 0, retained=False), 1
-        )
-        await asyncio.sleep(3)
-        reported_ns, _ = b.world.floor_state.last_reported["map"]
-        assert reported_ns / 1e9 == pytest.approx(last_s, abs=0.05)
-
-
-@virtual
-@pytest.mark.slow
-async def test_unchanged_report_moves_a_shared_obstacle_back_at_once():
-    async with swarm("a", "b") as fleet:
-        for name, x in ("a", 1), ("b", 2), ("a", 1):
-            payload = rock(60, x, shared=True)
-            fleet.device(name).node.ingress.client_publish(REPORT, payload, 0, retained=False)
-            assert [each["x_m"] for each in await merged(fleet, "b", "obstacles")] == [x]
-
-
-@virtual
-@pytest.mark.slow
-async def test_repeated_report_does_not_undo_a_later_move_by_a_slow_clock(monkeypatch):
-    now_ms = LocalDevice.now_ms
-    monkeypatch.setattr(
-        LocalDevice, "now_ms", lambda here: now_ms(here) - 5_000 * (here.device == "b")
-    )
-    async with swarm("a", "b") as fleet:
-        for name, x in ("a", 1), ("a", 1), ("b", 2):
-            payload = rock(60, x, shared=True)
-            fleet.device(name).node.ingress.client_publish(REPORT, payload, 0, retained=False)
-            await asyncio.sleep(0.4)
-        await asyncio.sleep(DEFERRED_REPORT_MS / 1_000)
-        assert [each["x_m"] for each in await merged(fleet, "b", "obstacles")] == [2]
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ from flockmq_agent.operations import counters, settled_counters
 from sim.devices.releases import PRESENT, release
 from sim.lives.fleet import run_fleet
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+pytestmark = pytest.mark.slow
 
 CONTRIBUTIONS_MAX = 20
 

@@ -330,3 +330,14 @@ async def test_agent_that_crashes_before_its_first_heartbeat_proves_nothing():
     async with OneDevice() as device:
         device.on_message("local/flockmq/agent/agent.py/crashed", b"OSError")
         assert Agent(device).watch()(0).doubt == "the agent is not running"
+
+
+@pytest.mark.parametrize("life_s", [0, 1], ids=["never ran", "ran before"])
+async def test_reported_crash_is_named_for_as_long_as_the_agent_stays_away(life_s):
+    async with OneDevice() as device:
+        await Agent(device).run(life_s)
+        device.on_message("local/flockmq/agent/agent.py/crashed", b"No module named 'motor'")
+        await asyncio.sleep(3 * CALM_S)
+        (problem,) = device.problems.values()
+        assert problem.why == "No module named 'motor'"
+        assert problem.do.startswith("check its output")

@@ -8,7 +8,7 @@ from sim.devices.releases import PRESENT, release
 from sim.lives.fleet import run_fleet
 from sim.lives.view import value_warnings
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+pytestmark = pytest.mark.slow
 
 KINDS = "record", "retained", "counter", "obstacle"
 

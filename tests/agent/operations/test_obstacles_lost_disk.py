@@ -6,7 +6,7 @@ from flockmq_broker.mesh.tables import log
 from sim.devices.releases import PRESENT, release
 from sim.lives.fleet import run_fleet
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+pytestmark = pytest.mark.slow
 
 
 def report(name, ttl_s):

@@ -6,7 +6,7 @@ import pytest
 
 from flockmq_agent.contract.geodetic import Origin
 from flockmq_agent.contract.typed_names import id_for
-from flockmq_agent.core.parts.local_device import LocalDevice
+from tests.agent.operations.reports import set_clock, shown
 from tests.agent.operations.swarm import LOCAL, merged, send, swarm
 
 pytestmark = pytest.mark.virtual_time
@@ -37,23 +37,6 @@ async def test_shared_reports_are_one_object_at_the_newest_position_until_that_e
 
 async def sight(fleet, name, x_m=1, ttl_s=600):
     await fleet.device(name).report_obstacle("R4", "buoy", x_m, 0, ttl_s=ttl_s, shared=True)
-
-
-async def shown(fleet, names="abc"):
-    """Return x of the objects on each device's map, which the list of obstacles must have too."""
-    await asyncio.sleep(2)
-    worlds = [fleet.device(name).world.snapshot() for name in names]
-    on_maps = [[each.x_m for each in world.objects.values()] for world in worlds]
-    assert on_maps == [[each.event.x_m for each in world.distinct_obstacles()] for world in worlds]
-    return on_maps
-
-
-def set_clock(monkeypatch, fleet, name, ahead_s):
-    """Date the operations of a device wrongly."""
-    right, target, ahead_ms = LocalDevice.now_ms, fleet.device(name).node, round(ahead_s * 1000)
-    monkeypatch.setattr(
-        LocalDevice, "now_ms", lambda self: right(self) + ahead_ms * (self.node is target)
-    )
 
 
 @pytest.mark.parametrize("finders", ["a", "ab", "ac"])

@@ -133,7 +133,6 @@ async def test_removed_obstacles_displace_no_present_one_from_a_full_world(monke
         assert [each["id"] for each in await merged(fleet, "a", "obstacles")] == ["1", "4"]
 
 
-@pytest.mark.interpreted
 async def test_merged_values_of_the_fleet_do_not_count_as_those_of_one_writer(monkeypatch):
     monkeypatch.setattr(
         "flockmq_broker.mesh.retained_map.quotas.RETAINED_WRITER_OWN_TOPICS_MAX", 30

@@ -7,7 +7,7 @@ import pytest
 from sim.devices.releases import LAST, PRESENT, release
 from sim.lives.fleet import DAY_S, run_fleet
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+pytestmark = pytest.mark.slow
 
 _keys = count()
 

@@ -5,7 +5,7 @@ import pytest
 from sim.devices.releases import PRESENT, release
 from sim.lives.fleet import run_fleet
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("cleared_at", [0, 1], ids=["at the writer", "elsewhere"])

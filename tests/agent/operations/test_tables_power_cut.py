@@ -5,7 +5,7 @@ import pytest
 from sim.devices.releases import PRESENT, release
 from sim.lives.fleet import DAY_S, run_fleet
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+pytestmark = pytest.mark.slow
 
 OFF_S = 60
 

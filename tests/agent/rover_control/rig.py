@@ -2,16 +2,22 @@
 
 import asyncio
 import json
+import math
+import os
 import queue
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
-import rover_control
-from rover_control import Control
+import aiomqtt
+
+from rover_control import Control, motors
 from tests.support.waiting import DEADLINE_S
 
 TIMEOUT_S = 1.5
+RESULTS = "flock/v1/home/inference/r1/drive"
+EMPTY, _ = os.pipe()
+READABLE = os.open(os.devnull, os.O_RDONLY)
 
 
 class Rover:
@@ -42,26 +48,33 @@ class Rover:
 
 
 class Motors(threading.Event):
-    """Replaces the event on which the motors' thread waits, and holds that thread until the next `turn`."""
+    """Replaces the bell on which the motors' thread waits, and holds that thread until the next `turn`."""
 
     def __init__(self, rover):
         super().__init__()
         self.control = Control(rover, TIMEOUT_S)
-        self.control._has_news = self
+        self.rules = self.control._motors
+        self.rules._bell = self
         self._arrivals, self._permits = queue.Queue(), queue.Queue()
-        self._thread = threading.Thread(target=self.control._run_motors, daemon=True)
+        self._thread = threading.Thread(target=self.rules.run, daemon=True)
         self._thread.start()
         self.first_commands = self._commands()
 
-    def wait(self, _timeout):
+    def ring(self):
+        self.set()
+
+    def wait(self, timeout_s):
+        self.pause_s = timeout_s
         self._arrivals.put(None)
         self._permits.get()
-        return self.is_set()
+        self.clear()
 
-    def turn(self, *, is_agent_blocked=False):
+    def turn(self, *, is_agent_blocked=False, is_device_frozen=False):
         """Run the loop once, and return the commands that the rover got."""
         if not is_agent_blocked:  # its event loop has followed the test's clock
-            self.control._listened_at_s = rover_control.time.monotonic()
+            self.rules._listened_at_s = motors.time.monotonic()
+        if not is_device_frozen:  # and so have the repeats of the stop signal
+            self.rules._signal_expires_at_s = math.inf
         self._permits.put(None)
         return self._commands()
 
@@ -73,7 +86,7 @@ class Motors(threading.Event):
 
     def exit(self):
         """Let the agent exit, and return the rover's last commands."""
-        self.control._ends.append(None)
+        self.control._process.end()
         self._permits.put(None)
         self._thread.join(DEADLINE_S)
         assert not self._thread.is_alive()
@@ -86,12 +99,20 @@ def connect(control):
         pool.submit(asyncio.run, control.obey(Client(b"{}"))).result()
 
 
+class Connection:
+    has_unread_data = False
+
+    def fileno(self):
+        return READABLE if self.has_unread_data else EMPTY
+
+
 class Client:
     """The parts of an `aiomqtt.Client` that `obey` uses."""
 
-    def __init__(self, retained):
+    def __init__(self, retained, queue_type=asyncio.Queue):
         self._client, self._retained = self, retained
-        self._reports, self.connection = [], object()
+        self._reports, self.connection = [], Connection()
+        self._queue = self.messages = queue_type()
 
     def socket(self):
         return self.connection
@@ -114,3 +135,7 @@ class Client:
 
     def receive(self, payload):
         self._callback(None, None, SimpleNamespace(payload=payload))
+
+    def receive_result(self, speed, topic=RESULTS, *, retain=False):
+        payload = json.dumps({"outputs": {"speed": [[speed]]}}).encode()
+        self._queue.put_nowait(aiomqtt.Message(topic, payload, 0, retain, 0, None))

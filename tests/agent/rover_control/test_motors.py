@@ -1,19 +1,17 @@
 """Which commands reach the motors, and when the rover stops."""
 
 import asyncio
-import subprocess
-import sys
+import math
+from dataclasses import make_dataclass
+from decimal import Decimal
+from types import SimpleNamespace
 
+import numpy as np
 import pytest
 
 import rover_control
 from flockmq.testing import until
 from tests.agent.rover_control.rig import TIMEOUT_S, Client
-from tests.support.waiting import DEADLINE_S
-
-
-def test_module_needs_only_the_standard_library():
-    subprocess.run([sys.executable, "-BIS", rover_control.__file__], check=True, timeout=DEADLINE_S)
 
 
 def test_first_and_last_command_is_a_stop_and_a_waiting_one_is_dropped(control, motors):
@@ -23,7 +21,9 @@ def test_first_and_last_command_is_a_stop_and_a_waiting_one_is_dropped(control, 
     assert motors.exit() == ["stop"]
 
 
-@pytest.mark.parametrize("command", [(0.5,), ((0.1, 0.5),), (0.1, 0.5), ({"left": 1},), (None,)])
+@pytest.mark.parametrize(
+    "command", [(0.5,), ((0.1, 0.5),), (0.1, 0.5), ({"left": 1},), ("nan", b"", True, 10**400)]
+)
 def test_command_is_any_value(control, motors, command):
     control.drive(*command)
     assert motors.turn() == [command]
@@ -81,7 +81,7 @@ def test_rover_has_stopped_before_the_reason_is_printed(control, motors, clock, 
     def note(*_, **__):
         control.rover.commands.append("print")
 
-    monkeypatch.setattr(rover_control, "print", note, raising=False)
+    monkeypatch.setattr(rover_control.motors, "print", note, raising=False)
     control.drive(1)
     motors.turn()
     clock.now_s += TIMEOUT_S
@@ -180,7 +180,7 @@ async def test_reason_that_is_not_understood_stops_the_rover(control, motors, pa
 
 
 async def test_rover_stays_stopped_until_a_slow_device_has_answered(control, motors, monkeypatch):
-    monkeypatch.setattr(rover_control, "ANSWER_S", 0)
+    monkeypatch.setattr(rover_control.control, "ANSWER_S", 0)
     await control.obey(mqtt := Client(None))
     control.steer([1])
     assert motors.turn() == ["stop"]
@@ -232,7 +232,7 @@ async def test_rover_stops_while_its_agent_blocks_the_connections_event_loop(mot
         clock.now_s += delay_s
         getattr(control, method)(1)
         assert motors.turn(is_agent_blocked=True) == commands
-    await until(lambda: control._listened_at_s == clock.now_s, "the event loop's next beat")
+    await until(lambda: control._motors._listened_at_s == clock.now_s, "the event loop's next beat")
     getattr(control, method)(2)
     assert motors.turn(is_agent_blocked=True) == [(2,)]
 
@@ -252,9 +252,75 @@ async def test_operators_stop_is_acknowledged_only_after_the_motors_have_stopped
     await control.obey(mqtt := Client(b'{"model": "it is dark"}'))
     assert (motors.turn(), await acknowledgements()) == (["stop"], [False])
     for _ in range(2):  # a device that has restarted needs the answer again
-        mqtt.receive(b'{"operator": "an operator says so"}')
+        await control.obey(mqtt := Client(b'{"operator": "an operator says so"}'))
         assert await acknowledgements() == []
         motors.turn()
         assert await acknowledgements() == [True]
     motors.turn()
     assert await acknowledgements() == []
+
+
+@pytest.mark.parametrize("method", ["drive", "steer"])
+@pytest.mark.parametrize(
+    "value",
+    [
+        math.nan,
+        -math.inf,
+        np.float32("nan"),
+        np.longdouble("inf"),
+        np.array([[0, np.inf]], "float16"),
+        Decimal("NaN"),
+        [0.5, None],
+        {"wheels": [(0, np.array(np.nan))]},
+        SimpleNamespace(left=math.nan),
+        make_dataclass("Twist", ["turn"], slots=True)(math.nan),
+    ],
+    ids=repr,
+)
+def test_value_that_is_not_finite_stops_the_rover(control, motors, capsys, method, value):
+    getattr(control, method)(1)
+    assert motors.turn() == [(1,)]
+    for commands in ["stop"], []:
+        getattr(control, method)(value)
+        assert motors.turn() == commands
+    assert capsys.readouterr().out == f"the rover stops because {rover_control.motors.NOT_FINITE}\n"
+    getattr(control, method)(np.float32(2))
+    assert motors.turn() == [(2,)]
+
+
+@pytest.mark.parametrize("method", ["drive", "steer"])
+async def test_frozen_device_stops_the_rover_until_a_signal_and_a_new_command(
+    control, motors, clock, capsys, method
+):
+    await control.obey(mqtt := Client(b"{}"))
+    for delay_s, commands in (
+        (rover_control.motors.SIGNAL_S - 0.1, [(1,)]),
+        (0.2, ["stop"]),
+        (9, []),
+    ):
+        clock.now_s += delay_s
+        getattr(control, method)(1)
+        assert motors.turn(is_device_frozen=True) == commands
+    assert capsys.readouterr().out.count("no longer repeats the stop signal") == 1
+    mqtt.receive(b"{}")
+    assert motors.turn(is_device_frozen=True) == []
+    getattr(control, method)(2)
+    assert motors.turn(is_device_frozen=True) == [(2,)]
+
+
+@pytest.mark.parametrize("payload", [b"{}", b'{"operator": "an operator says so"}'])
+async def test_repeated_signal_causes_no_answer_output_or_wake_up(
+    control, motors, clock, capsys, payload
+):
+    await control.obey(mqtt := Client(payload))
+    control.drive(1)
+    motors.turn()
+    await mqtt.reports()
+    capsys.readouterr()
+    for _ in range(5):
+        clock.now_s += 1
+        mqtt.receive(payload)
+        assert not motors.is_set()
+        control.drive(1)
+        assert "stop" not in motors.turn(is_device_frozen=True)
+    assert (await mqtt.reports(), capsys.readouterr().out) == ([], "")

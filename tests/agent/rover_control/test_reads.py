@@ -14,20 +14,22 @@ from tests.agent.rover_control.rig import TIMEOUT_S, Rover
 
 async def start(control, sensor):
     """Start a read, and return its task once it runs or waits."""
-    earlier = control._reads
+    earlier = control._reads._reads
     task = asyncio.create_task(control.read(sensor))
-    await until(lambda: task.done() or {*control._reads} - {*earlier}, "the read's arrival")
+    await until(lambda: task.done() or {*control._reads._reads} - {*earlier}, "the read's arrival")
     await until(lambda: have_decided(control), "the start of all reads that need not wait")
     return task
 
 
 def have_decided(control):
-    with control._reads_change:
-        return all(read.is_running or control._must_wait(read) for read in control._reads)
+    with control._reads._reads_change:
+        return all(
+            read.is_running or control._reads._must_wait(read) for read in control._reads._reads
+        )
 
 
 def running(control):
-    return sum(read.is_running for read in control._reads)
+    return sum(read.is_running for read in control._reads._reads)
 
 
 class Channel:
@@ -81,7 +83,7 @@ async def test_two_channels_of_one_converter_are_read_in_turn(control, rover, ca
 
 async def test_method_of_a_driver_of_the_rovers_class_runs_alone(control, rover):
     reads = [await start(control, each) for each in (rover.slow, Rover().quick)]
-    assert len(control._reads) == 2 and running(control) == 1
+    assert len(control._reads._reads) == 2 and running(control) == 1
     rover.answer_all()
     await asyncio.gather(*reads)
 
@@ -104,7 +106,7 @@ async def test_slow_method_of_the_rover_delays_no_other(name, capsys):
     slow = await start(control, rover.slow)
     for sensor in getattr(rover, name), partial(getattr(rover, name)):
         read = await start(control, sensor)
-        assert running(control) == len(control._reads)
+        assert running(control) == len(control._reads._reads)
         assert await read == "quick"
     rover.answer_all()
     await slow
@@ -119,7 +121,7 @@ async def test_waiting_lambda_neither_holds_up_other_methods_nor_starves(control
     rover.may_answer["slow"].set()
     await slow
     reads.append(await start(control, partial(rover.slow, "again")))
-    assert len(control._reads) == 3 and running(control) == 1
+    assert len(control._reads._reads) == 3 and running(control) == 1
     rover.answer_all()
     await asyncio.gather(waiting, *reads)
     assert rover.reads[2:] == ["lambda", "again"]
@@ -154,5 +156,5 @@ async def test_reads_that_were_given_up_leave_no_threads_behind_a_hanging_one(
     await until(lambda: len({*threading.enumerate()} - earlier) == 1, "the others' exit")
     rover.answer_all()
     await until(lambda: {*threading.enumerate()} <= earlier, "the last exit")
-    assert (rover.reads, control._reads, control._ends) == ([0], (), [])
+    assert (rover.reads, control._reads._reads, control._process.ends) == ([0], (), [])
     assert not caplog.records

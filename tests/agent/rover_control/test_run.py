@@ -31,9 +31,8 @@ def process(monkeypatch):
     monkeypatch.setattr(signal, "getsignal", lambda _: signal.SIG_DFL)
     monkeypatch.setattr(threading, "Timer", Timer)
     monkeypatch.setattr(threading, "excepthook", threading.excepthook)
-    monkeypatch.setattr(rover_control, "CHECK_S", 0.001)
-    monkeypatch.setattr(rover_control, "CATCH_S", 0.001)
-    monkeypatch.setattr(rover_control, "END_S", DEADLINE_S)
+    monkeypatch.setattr(rover_control.reads, "CATCH_S", 0.001)
+    monkeypatch.setattr(rover_control.supervisor, "END_S", DEADLINE_S)
     yield process
     process.has_exited.set()
 
@@ -128,9 +127,9 @@ def test_agent_continues_after_an_error_that_it_catches(run, control):
         for read in control.read(glitch), asyncio.create_task(control.read(glitch)):
             with pytest.raises(OSError, match="glitch"):
                 await read
-        await asyncio.sleep(rover_control.CATCH_S)
+        await asyncio.sleep(rover_control.reads.CATCH_S)
         await asyncio.wait([unrelated])
-        ends.append((*control._ends, type(unrelated.exception())))
+        ends.append((*control._process.ends, type(unrelated.exception())))
 
     ends = []
     run(story, returns=True)
@@ -143,7 +142,7 @@ def test_hanging_command_is_reported_at_the_exit(run, control, rover, process, m
         control.drive(2)
         await until(lambda: rover.reads, "the command")
 
-    monkeypatch.setattr(rover_control, "END_S", 0)
+    monkeypatch.setattr(rover_control.supervisor, "END_S", 0)
     with pytest.raises(SystemExit, match="may still be running"):
         run(story, returns=True)
     assert process.exit_codes == [(True, True)]
@@ -152,16 +151,18 @@ def test_hanging_command_is_reported_at_the_exit(run, control, rover, process, m
 def test_exit_waits_briefly_for_a_running_read_and_starts_no_other(run, control, rover, process):
     async def story():
         tasks.extend(asyncio.create_task(control.read(rover.slow)) for _ in range(2))
-        await until(lambda: rover.reads and len(control._reads) == 2, "both reads")
+        await until(lambda: rover.reads and len(control._reads._reads) == 2, "both reads")
         process.handlers[signal.SIGTERM]()
 
     def wait_for(condition, timeout):
         waits.append((condition(), timeout))
         rover.answer_all()
-        assert threading.Condition.wait_for(control._reads_change, lambda: not control._reads, 60)
+        assert threading.Condition.wait_for(
+            control._reads._reads_change, lambda: not control._reads._reads, 60
+        )
         waits.append(condition())
 
-    tasks, waits, control._reads_change.wait_for = [], [], wait_for
+    tasks, waits, control._reads._reads_change.wait_for = [], [], wait_for
     run(story)
     assert (waits, rover.reads) == ([(False, 1), True], [0])
 
@@ -181,7 +182,7 @@ def test_hanging_hardware_cannot_keep_the_process_alive(run, control, rover):
 PROGRAM = """
 import asyncio, threading, rover_control
 
-rover_control.CATCH_S = 0.01
+rover_control.reads.CATCH_S = 0.01
 has_begun, may_fail = threading.Event(), threading.Event()
 
 class Rover:
@@ -199,7 +200,7 @@ async def caught():
             await read
         except OSError:
             print("caught")
-    await asyncio.sleep(10 * rover_control.CHECK_S)
+    await asyncio.sleep(10 * rover_control.motors.CHECK_S)
 
 async def uncaught():
     await control.read(glitch)

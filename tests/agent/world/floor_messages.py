@@ -17,6 +17,8 @@ def thing(number, x, y, vx=0.0, vy=0.0, kind="person"):
 
 
 def scan(*tracks, device="camera", sensor="door", covers=HALL, ttl_ms=1_000, **fields):
+    if sensor == POSE_REPORT:
+        fields = {"fields": {"battery": 80.0}} | fields
     report = TrackReport(
         frame="hall", ttl_ms=ttl_ms, period_ms=100, tracks=tracks, covers=covers, **fields
     )

@@ -72,7 +72,7 @@ def heartbeat(device="j-2", incarnation=1, sequence=1):
     return delivered(device, clock(sequence), topic, message)
 
 
-def status(device="j-2", state="up", incarnation=1, refutation=0, at=0, by=None):
+def status(device="j-2", state="up", incarnation=1, refutation=0, at=0, by=None, robot=None):
     topic = topic_names.status_topic(site=SITE, device=device)
     message = messages.Status(
         state=state,
@@ -80,6 +80,7 @@ def status(device="j-2", state="up", incarnation=1, refutation=0, at=0, by=None)
         refutation=refutation,
         at_ms=WALL_MS,
         by=by or device,
+        robot=robot,
     )
     return delivered(by or device, clock(at), topic, message)
 

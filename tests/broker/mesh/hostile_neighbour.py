@@ -334,7 +334,6 @@ def containers(root):
             yield path, len(value)
             todo += [(item, f"{path}[]") for item in value]
         else:
-            named = ("__slots__", "__mypyc_attrs__")  # the latter in compiled modules
-            slots = [s for c in type(value).__mro__ for name in named for s in getattr(c, name, ())]
+            slots = [s for c in type(value).__mro__ for s in getattr(c, "__slots__", ())]
             names = [*slots, *getattr(value, "__dict__", ())]
             todo += [(getattr(value, n), f"{path}.{n}") for n in names if hasattr(value, n)]

@@ -5,8 +5,6 @@ import pytest
 from flockmq_broker.mesh import events
 from flockmq_broker.mesh.events import MeshChanges, OwnBundle
 
-pytestmark = pytest.mark.interpreted
-
 NEWER_WINS = "incarnation", "clock_bound", "clock_run", "skips", "returned"
 BY_KEY = (
     "heard", "passed", "holes", "tallies", "shortfalls", "retained", "large", "proofs", "activity", "forks",

@@ -142,7 +142,6 @@ def test_bundles_held_behind_a_neighbours_gap_are_not_given_up():
         assert len(network.devices[name].gaps) == 1
 
 
-@pytest.mark.interpreted
 def test_gap_is_filled_by_neighbour_whose_first_answers_were_lost(monkeypatch):
     network = Network("abc", [("a", "b"), ("b", "c")])
     network.run(4_000)
@@ -288,7 +287,6 @@ def test_bundles_held_only_in_memory_of_a_neighbour_survive_restart_of_both():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_own_bundles_that_neighbours_hold_are_deleted_from_disk_beyond_the_limit(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.delivery.log_writer.OWN_STORED_BUNDLES", 8)
     network = Network("ab", [("a", "b")])
@@ -453,7 +451,6 @@ def test_backlog_that_a_relay_fetches_in_parts_does_not_flood_a_hub():
     assert network.devices["c"].running._state.counters["duplicates"] < len(backlog) // 10
 
 
-@pytest.mark.interpreted
 def test_neighbour_that_announces_but_never_answers_does_not_hold_a_gap(monkeypatch):
     network = Network("abcd", graphs.line("abdca"))
     network.run(2_000)

@@ -3,8 +3,6 @@
 import re
 from random import Random
 
-import pytest
-
 from flockmq_broker.mesh.dispatch import control_handler
 from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.events import DeliveryEvent
@@ -46,7 +44,6 @@ class LinkedPair:
         return [message.payload for event in events for message in event.messages]
 
 
-@pytest.mark.interpreted
 def test_meshes_send_the_printed_frames_in_order(monkeypatch):
     monkeypatch.setattr(control_handler, "RELEASE", "0.16.0")
     pair = LinkedPair()

@@ -6,6 +6,7 @@ from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import Header, Message, encode_body, encode_header
 from flockmq_broker.mesh.wire.control import Hello, decode_control, encode_control
+from flockmq_broker.mesh.wire.releases import RELEASE
 from sim.network import Network
 
 
@@ -56,7 +57,7 @@ def mesh_linked_to(*peers):
     mesh = new_mesh()
     for peer in peers:
         mesh.link_up(peer, 0)
-        hello = Hello(frame.PROTOCOL, peer, 1, 0, 1, heard=True)
+        hello = Hello(frame.PROTOCOL, peer, 1, 0, 1, heard=True, release=RELEASE)
         mesh.receive(peer, frame.encode_frame([encode_control(hello)]), 0)
         mesh.frames_to_send(peer, 1 << 20, 0)
     return mesh

@@ -2,8 +2,6 @@
 
 import asyncio
 
-import pytest
-
 from flockmq_broker.mesh.dispatch.neighbours import Neighbours
 from tests.broker.node.fleet import Listener, chain
 from tests.support.waiting import until
@@ -25,7 +23,6 @@ async def test_only_track_reports_and_commands_overtake_other_messages(tmp_path)
         assert topics == [TRACKS, "speed", "t", "t"]
 
 
-@pytest.mark.interpreted
 async def test_only_messages_of_users_wait_for_a_fast_link(tmp_path, monkeypatch):
     async with chain(tmp_path, "a") as (node,):
         monkeypatch.setattr(Neighbours, "outruns_fast_link", lambda *_: True)

@@ -57,7 +57,6 @@ async def test_clients_publishing_in_one_turn_leave_room_for_the_device(tmp_path
         node.publish_nowait("flock/v1/town/obstacle/a/1", b"{}")
 
 
-@pytest.mark.interpreted
 async def test_client_is_not_read_from_until_there_is_room(tmp_path, monkeypatch):
     async with chain(tmp_path, "a") as (node,):
         received, full = Listener(node), [True]

@@ -4,7 +4,7 @@ import pytest
 
 from flockmq.testing import LocalFleet, until
 
-pytestmark = [pytest.mark.interpreted, pytest.mark.virtual_time]
+pytestmark = pytest.mark.virtual_time
 
 
 def fail_once(owner, name):

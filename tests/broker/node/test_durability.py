@@ -304,7 +304,6 @@ def pairs(payloads):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_losses_past_the_retention_limit_are_reported_and_retained_values_agree(
     tmp_path, monkeypatch
 ):

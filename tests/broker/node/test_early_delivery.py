@@ -10,7 +10,7 @@ from tests.broker.node.clients import session
 from tests.broker.node.fleet import chain
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.virtual_time, pytest.mark.interpreted]
+pytestmark = pytest.mark.virtual_time
 
 OBSTACLE = "flock/v1/home/obstacle/a/person"
 TRACKED = b'{"ttl_ms":2000,"tracked":true}'

@@ -254,7 +254,6 @@ async def test_many_retained_values_do_not_distort_a_clients_loss_count(tmp_path
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_loss_count_beyond_the_limit_excludes_regular_expiries(tmp_path, monkeypatch):
     monkeypatch.setattr(early_expiry, "COUNTS_MAX", 30)
     async with device_in(tmp_path) as device:

@@ -13,6 +13,7 @@ from flockmq_agent.core.reports.builder import node_report
 from flockmq_broker.mesh.limits import WORK_MAX, WORK_REQUEST
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.control import BundleRequest, Hello, Ping, encode_control
+from flockmq_broker.mesh.wire.releases import RELEASE
 from flockmq_broker.mqtt import packets
 from tests.broker.node.fleet import Listener, chain
 from tests.broker.server.clients.harness import RawClient
@@ -49,7 +50,7 @@ async def shown(node, capsys):
     return capsys.readouterr().out
 
 
-HELLO = encode_control(Hello(1, "h", 1, 0, 1, True))
+HELLO = encode_control(Hello(1, "h", 1, 0, 1, True, release=RELEASE))
 WANT = encode_control(BundleRequest([("b", 5, 0, 0, 2**31, 1)] * 500))
 # Pings use up most of the work budget. Bundle requests take so long that a busy machine renews the budget in between.
 PINGS = [encode_control(Ping(0, 0, 0))] * (WORK_MAX // WORK_REQUEST - 10)
@@ -61,7 +62,7 @@ ATTACKS = {
         HELLO, *PINGS, *[WANT] * 40
     ],
     "hello from 'x' with protocol 1, expected 'h' and 1": [
-        encode_control(Hello(1, "x", 1, 0, 1, True))
+        encode_control(Hello(1, "x", 1, 0, 1, True, release=RELEASE))
     ],
     "silent for 5000 ms": [HELLO],
     "silent for 5000 ms from the start; is it a flockmq device?": [],

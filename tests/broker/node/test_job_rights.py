@@ -331,7 +331,6 @@ async def test_jobs_still_wait_after_all_their_keepers_have_restarted(shop):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_claim_from_a_clock_that_is_ahead_ends_when_its_device_refuses_the_jobs(shop):
     await shop.boot("abc")
     shop.grant(red=RED, other=RED, blue=BLUE)

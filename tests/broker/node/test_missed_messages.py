@@ -72,7 +72,6 @@ async def test_report_names_who_was_subscribed_when_the_gap_opened(site):
 
 @pytest.mark.slow
 @pytest.mark.virtual_time
-@pytest.mark.interpreted
 async def test_loss_is_reported_with_its_number_and_subscribers(site, monkeypatch, caplog):
     await site.boot("abc", wait_s=4)
     await subscribe(site, "panel")
@@ -104,7 +103,6 @@ async def test_client_whose_replica_had_the_messages_is_not_named(site):
 
 @pytest.mark.slow
 @pytest.mark.virtual_time
-@pytest.mark.interpreted
 async def test_gap_whose_list_a_kill_has_lost_is_attributed_at_the_next_start(site, monkeypatch):
     await site.boot("abc", wait_s=4)
     await subscribe(site, "panel")
@@ -117,7 +115,6 @@ async def test_gap_whose_list_a_kill_has_lost_is_attributed_at_the_next_start(si
 
 
 @pytest.mark.virtual_time
-@pytest.mark.interpreted
 async def test_lists_are_bounded_and_name_bridges(site, monkeypatch):
     monkeypatch.setattr("flockmq_broker.node.missed_messages.GAPS_MAX", 3)
     await site.boot("a")
@@ -212,7 +209,6 @@ class Device:
         return [each.removeprefix("client ") for each in missing["c"].subscribers]
 
 
-@pytest.mark.interpreted
 def test_lists_survive_a_restart_while_their_gaps_are_open_and_lost_ones_are_made_anew():
     values = {"other": b"\xc1", "gap damaged": b"\xc1"}
     assert Device(values, [(1, 3)], "early").named() == ["early"]
@@ -224,7 +220,6 @@ def test_lists_survive_a_restart_while_their_gaps_are_open_and_lost_ones_are_mad
     assert list(Device(values, []).stored()) == ["other"]
 
 
-@pytest.mark.interpreted
 def test_client_is_taken_off_the_list_for_good_once_its_session_has_the_messages():
     device = Device({}, [(1, 3)], "roamer", "panel")
     device.sessions["roamer"].tracker = Mock(

@@ -168,7 +168,7 @@ async def test_messages_published_while_the_radio_is_silent_arrive_later(tmp_pat
 async def test_bad_frame_is_counted_and_the_next_one_accepted(tmp_path):
     async with chain(tmp_path, "ab") as (a, b):
         received = Listener(b)
-        a.links._links["b"].pipe.send([b"\x01rubbish", b"", os.urandom(100)])
+        a.links._links["b"].pipe.send([b"\x01rubbish", b"", b"\x01" * 100])
         await a.publish("t", b"fine", qos=1)
         await until(lambda: received.payloads("t"), "the good one")
         statistics = b.statistics()

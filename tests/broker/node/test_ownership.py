@@ -387,7 +387,6 @@ async def test_early_will_does_not_prolong_a_short_lease():
 
 @on_virtual_time
 @of_both_kinds
-@pytest.mark.interpreted
 async def test_command_hides_no_pending_message_from_a_session_that_is_about_to_move(is_exclusive):
     async with LocalFleet("r1") as fleet:
         node, got = fleet["r1"]._node, heard(fleet["r1"], "order")

@@ -69,7 +69,6 @@ def message(clock, qos, *, retained=False):
     return Message(clock, qos << 1 | retained, 0, 0, "t", b"%d" % clock)
 
 
-@pytest.mark.interpreted
 def test_messages_after_a_deferred_message_are_deferred_too():
     sessions, local = publisher()
     kinds = [(1, False, "t"), (0, False, "t"), (1, True, "t"), (1, False, "t")]
@@ -87,7 +86,6 @@ def test_messages_after_a_deferred_message_are_deferred_too():
     assert sessions.routed[-1] == ("t", b"9")
 
 
-@pytest.mark.interpreted
 def test_only_messages_for_local_sessions_bypass_the_mesh():
     _, local = publisher()
 
@@ -128,7 +126,6 @@ async def test_new_neighbour_gets_what_is_published_from_then_on(tmp_path):
     await one.stop()
 
 
-@pytest.mark.interpreted
 def test_messages_of_two_devices_may_have_the_same_clock():
     sessions, local = publisher()
     clock = local.publish("t", b"own", 1, retained=False)
@@ -166,13 +163,11 @@ async def test_deleted_values_are_not_counted_as_retained():
         assert node._node.ingress.retained_count() == count
 
 
-@pytest.mark.interpreted
 def test_invalid_qos_is_refused():
     with pytest.raises(ValueError, match="QoS must be 0, 1 or 2"):
         publisher()[1].publish("t", b"1", 3, retained=False)
 
 
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_command_reaches_the_own_clients_although_the_mesh_is_full(tmp_path, monkeypatch):
     def refuse(*_, **__):
@@ -189,7 +184,6 @@ async def test_command_reaches_the_own_clients_although_the_mesh_is_full(tmp_pat
     await node.stop()
 
 
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
     ("is_sample", "has_next", "answers"), [(True, True, [True]), (True, False, [False]), (False, False, [])]
@@ -208,7 +202,6 @@ async def test_new_subscriber_of_a_sample_waits_for_the_next_value(is_sample, ha
     assert got == answers
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("topic", "qos", "global_id_users", "is_routed"),
     [
@@ -228,7 +221,6 @@ def test_only_a_message_that_needs_neither_commit_nor_global_id_nor_route_is_del
     assert (bool(sessions.routed), local.has_published) == (is_routed, True)
 
 
-@pytest.mark.interpreted
 def test_message_behind_an_unfinished_one_is_not_delivered_a_second_time():
     sessions, local = publisher()
     clock = local.publish("t", b"1", 1, retained=False)
@@ -237,7 +229,6 @@ def test_message_behind_an_unfinished_one_is_not_delivered_a_second_time():
     assert len(sessions.routed) == 1
 
 
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(("waited_s", "is_old"), [(0, False), (5, True)])
 async def test_age_of_a_report_includes_its_wait_for_the_device(waited_s, is_old):
@@ -248,7 +239,6 @@ async def test_age_of_a_report_includes_its_wait_for_the_device(waited_s, is_old
     assert options["published_ns"] == since_ns * is_old
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("topic", "qos", "sent_qos"),
     [("sensor/a/door", 1, 1), ("sensor/a/door", 0, 0), ("heartbeat/a", 1, 0)],
@@ -261,7 +251,6 @@ def test_only_a_reading_at_qos_1_with_a_long_expiry_is_sent_reliably(topic, qos,
     assert not options["floods"]
 
 
-@pytest.mark.interpreted
 def test_withholding_a_will_does_not_drop_another_devices_message_with_the_same_clock():
     _, local = publisher()
     local.leases.by_topic["t"] = None
@@ -271,7 +260,6 @@ def test_withholding_a_will_does_not_drop_another_devices_message_with_the_same_
     assert [len(local.admit(each).messages) for each in events] == [0, 1]
 
 
-@pytest.mark.interpreted
 def test_only_a_message_that_needs_a_signature_is_refused_for_lack_of_one(monkeypatch):
     monkeypatch.setattr("flockmq_broker.node.publisher.refusal_of", lambda *_: "it is not signed")
     _, local = publisher()
@@ -280,7 +268,6 @@ def test_only_a_message_that_needs_a_signature_is_refused_for_lack_of_one(monkey
         local.publish("flock/v1/s/model/m", b"{}", 1, retained=True)
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize(("topic", "to"), [("flock/v1/s/reply/b/a/x", "b"), ("t", "")])
 def test_reply_goes_only_to_the_device_that_its_topic_names(topic, to):
     (_, local), options = publisher(), {}
@@ -289,16 +276,14 @@ def test_reply_goes_only_to_the_device_that_its_topic_names(topic, to):
     assert options["to"] == to
 
 
-@pytest.mark.interpreted
 def test_operation_on_a_local_topic_is_applied():
     (_, local), applied = publisher(), {}
-    local.operations.agent = lambda topic, payload, _: applied.update({topic: payload})
+    local.operations.agent = lambda topic, payload, *_: applied.update({topic: payload})
     for topic in "local/other", "local/flockmq/agent/driver/heartbeat":
         local.publish(topic, b"3", 0, retained=False)
     assert applied == {"local/flockmq/agent/driver/heartbeat": b"3"}
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize(("safest", "topics"), [(b"stop", ["speed"]), (None, [])])
 def test_reservation_of_another_device_drops_the_waiting_commands_but_its_release_does_not(
     safest, topics
@@ -310,7 +295,6 @@ def test_reservation_of_another_device_drops_the_waiting_commands_but_its_releas
     assert dropped == topics
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize(("kind", "is_first"), [("inference", True), ("sensor", False)])
 def test_own_clients_get_a_result_before_the_mesh(kind, is_first):
     (sessions, local), steps = publisher(), []
@@ -318,3 +302,15 @@ def test_own_clients_get_a_result_before_the_mesh(kind, is_first):
     local._request_send = lambda: steps.append("mesh")
     local.publish(f"flock/v1/s/{kind}/a/drive", b"{}", 0, retained=False)
     assert steps == ["clients"] * is_first + ["mesh"]
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("retained", [False, True])
+async def test_message_that_expires_in_years_is_no_bad_frame(retained):
+    async with LocalFleet() as fleet:
+        a, b = [(await fleet.add_device({"device": name})).node for name in "ab"]
+        received = Listener(b)
+        a.publish_nowait("t", b"1", qos=1, retained=retained, properties=with_expiry(10**8))
+        await asyncio.sleep(1)
+        assert "bad_frames" not in b.statistics().mesh.counters
+        assert received.payloads("t") == [b"1"]

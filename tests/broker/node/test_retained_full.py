@@ -39,7 +39,6 @@ async def publish(client, *messages):
         await client.expect(packets.PUBACK, number.to_bytes(2, "big"))
 
 
-@pytest.mark.interpreted
 async def test_value_that_does_not_fit_is_delivered_and_replaces_the_old_one(
     tmp_path, full, caplog
 ):

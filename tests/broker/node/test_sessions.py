@@ -145,7 +145,6 @@ async def test_clean_session_leaves_nothing_on_disk(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_retained_messages_not_yet_sent_arrive_after_a_restart(tmp_path):
     node = await start("a", tmp_path)
     for number in range(2000):  # more than the window holds

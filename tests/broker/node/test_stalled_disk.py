@@ -228,7 +228,6 @@ async def test_stop_waits_for_the_write_and_delivers_what_was_held(tmp_path, mon
     assert len(boot(tmp_path / "a").own) == 2
 
 
-@pytest.mark.interpreted
 async def test_lasting_stall_is_a_problem(row, monkeypatch):
     monkeypatch.setattr(commits, "STALL_PROBLEM_S", 0)
     await stall(row)
@@ -238,7 +237,6 @@ async def test_lasting_stall_is_a_problem(row, monkeypatch):
 
 
 @pytest.mark.slow_cases
-@pytest.mark.interpreted
 @pytest.mark.parametrize("owner", ["a", "b"])
 @pytest.mark.parametrize(("is_exclusive", "last"), [(False, b"crawl"), (True, b"stop")])
 async def test_full_barrier_ends_all_leases_and_then_blocks(
@@ -266,7 +264,6 @@ async def test_full_barrier_ends_all_leases_and_then_blocks(
     assert before_block[-2:] == [b"go", last]
 
 
-@pytest.mark.interpreted
 async def test_flushes_at_a_full_barrier_do_not_multiply(row, monkeypatch):
     """Each flush that delivers the fallbacks finds the barrier full again."""
     monkeypatch.setattr(write_barrier, "HELD_BYTES_MAX", 10_000)
@@ -287,7 +284,6 @@ async def test_flushes_at_a_full_barrier_do_not_multiply(row, monkeypatch):
     assert 0 < len(polls) < 4 * FALLBACK_PASSES
 
 
-@pytest.mark.interpreted
 async def test_only_reliable_and_held_messages_fill_the_barrier(row):
     await stall(row)
     counted = []

@@ -3,7 +3,6 @@
 import io
 
 import msgspec
-import pytest
 from rich.console import Console
 
 from flockmq.cli.commands.status.summary import render
@@ -38,7 +37,6 @@ async def test_status_names_dropped_messages_and_refused_clients(tmp_path):
         assert line in out.getvalue()
 
 
-@pytest.mark.interpreted
 async def test_status_says_that_a_mesh_has_had_too_many_device_names(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.tables.stream_table.STREAMS_MAX", 1)
 

@@ -16,7 +16,7 @@ from sim.device import NEVER_NS
 from tests.broker.node.fleet import Listener, chain
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.virtual_time, pytest.mark.interpreted]
+pytestmark = pytest.mark.virtual_time
 
 REPORT = "flock/v1/home/tracks/a/camera"
 SCAN = b'{"frame":"map","ttl_ms":2500,"period_ms":100}'

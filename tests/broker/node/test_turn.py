@@ -17,6 +17,7 @@ from flockmq_broker.mesh.limits import CREDIT_BYTES, MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.control import Hello, encode_control
 from flockmq_broker.mesh.wire.frame import encode_credit, encode_frame
+from flockmq_broker.mesh.wire.releases import RELEASE
 from flockmq_broker.mesh.wire.traffic_classes import timely_lifetime_ms
 from flockmq_broker.node.problems import NodeProblems
 from flockmq_broker.node.publisher import Publisher
@@ -29,8 +30,6 @@ from flockmq_broker.server.links.fault_switch import FaultSwitch
 from flockmq_broker.server.links.manager import Links
 from tests.broker.node.deliveries import event
 from tests.broker.node.virtual import run
-
-pytestmark = pytest.mark.interpreted
 
 
 class Pipe:
@@ -75,7 +74,9 @@ async def test_remaining_frames_are_sent_in_the_next_turn():
     pipe, now_ns = Pipe(), time.monotonic_ns()
     mesh = Mesh("a", Random(1), now_ns=now_ns, wall_ms=1_700_000_000_000)
     mesh.link_up("h", now_ns)
-    mesh.receive("h", encode_frame([encode_control(Hello(1, "h", 1, 0, 1, True))]), now_ns)
+    mesh.receive(
+        "h", encode_frame([encode_control(Hello(1, "h", 1, 0, 1, True, release=RELEASE))]), now_ns
+    )
     mesh.receive("h", encode_frame([encode_credit(CREDIT_BYTES)]), now_ns)
     mesh.neighbours.disable_window("h")
     turn = turn_of(mesh, pipe)
@@ -119,7 +120,11 @@ def order(monkeypatch, published=(1,), *, neighbour=False, answers=False, early=
         mesh = Mesh("a", Random(1), now_ns=now_ns, wall_ms=1_700_000_000_000)
         if neighbour:
             mesh.link_up("h", now_ns)
-            mesh.receive("h", encode_frame([encode_control(Hello(1, "h", 1, 0, 1, True))]), now_ns)
+            mesh.receive(
+                "h",
+                encode_frame([encode_control(Hello(1, "h", 1, 0, 1, True, release=RELEASE))]),
+                now_ns,
+            )
             mesh.receive("h", encode_frame([encode_credit(CREDIT_BYTES)]), now_ns)
         clients = Clients()
         turn = turn_of(mesh, NotedPipe(), clients)

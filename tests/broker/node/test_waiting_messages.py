@@ -26,7 +26,6 @@ def made_at(node, *topics):
     return made
 
 
-@pytest.mark.interpreted
 async def test_scan_behind_a_refused_picture_counts_from_the_refusal(tmp_path):
     async with chain(tmp_path, "a") as (node,), client(SimpleNamespace(broker=node)) as detector:
         made, refused_ns = made_at(node, SCAN), []

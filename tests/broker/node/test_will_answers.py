@@ -49,7 +49,6 @@ def is_due(fleet, device):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_late_answer_about_an_earlier_connection_does_not_cancel_a_will(fleet):
     program, deliver = Program(fleet, "p", retained=False), hold_back_answers(fleet, "a")
     program.connect("c")
@@ -66,7 +65,6 @@ async def test_late_answer_about_an_earlier_connection_does_not_cancel_a_will(fl
     assert wills_at(fleet) == [b"lost 3"]
 
 
-@pytest.mark.interpreted
 async def test_late_answer_of_a_device_that_has_died_since_does_not_cancel_a_will(tmp_path):
     fleet = VirtualFleet(tmp_path, "abc", ["ab", "ac", "bc"])
     program = Program(fleet, "p", retained=False)

@@ -1,4 +1,4 @@
-"""The wheel has the two modules that the installer and its boards run, under the names that 0.15.0 has."""
+"""The wheel has the two modules that the installer and its boards run, under the names that 0.16.0 has."""
 
 import re
 import subprocess

@@ -57,7 +57,7 @@ def finder(side=SIDE):
 def picture(foot, size=(240, 320), figure=(0.1, 0.4)):
     """Return a picture, blue first, with the figure's feet at (x, y) in shares of it; None: nobody is there."""
     height, width = size
-    shades = np.linspace(40, 90, width, dtype=np.uint8)
+    shades = np.linspace(90, 140, width, dtype=np.uint8)
     drawn = np.repeat(np.tile(shades, (height, 1))[..., None], 3, axis=2)
     if foot is not None:
         (x, y), (wide, high) = foot, figure

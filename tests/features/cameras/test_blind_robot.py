@@ -104,6 +104,8 @@ async def next_result(pi):
 
 async def stands_without_results(pi, why):
     await until(lambda: why in stop_reason(pi) and why in pi.worker["last_failure"], "the stop")
+    failed = pi.worker["failed"]
+    await until(lambda: pi.worker["failed"] > failed, "the end of a run from before the stop")
     decided, failed = pi.device._inference.count_results(), pi.worker["failed"]
     await until(lambda: pi.worker["failed"] > failed + 2, "further runs")
     assert pi.device._inference.count_results() == decided

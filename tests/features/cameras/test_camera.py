@@ -38,6 +38,7 @@ from tests.features.cameras.scripted import (
     held,
     scene,
 )
+from tests.features.cameras.scripted import yard as lit_scene
 from tests.support.waiting import DEADLINE_S, until
 
 MODELS = DETECTOR.parent
@@ -68,12 +69,17 @@ class Yard:
 
     def __init__(self, *things):
         self.things = things
+        self.is_dark = self.is_frozen = False
+        self._frames = 0
         self._ended = threading.Event()
         self.source = Scripted(endless(self._look))
 
     def _look(self):
         self._ended.wait(0.004)
-        return scene(*self.things)
+        picture = (scene if self.is_dark else lit_scene)(*self.things)
+        self._frames += not self.is_frozen
+        picture[0, 0] = [self._frames >> shift & 15 for shift in (0, 4, 8)]  # noise
+        return picture
 
     def end(self):
         self._ended.set()
@@ -463,10 +469,12 @@ async def test_camera_whose_frames_stop_ends_its_coverage():
 
 
 async def test_saved_calibration_and_delay_apply_and_a_dark_camera_claims_no_ground():
-    sensor = CameraSensor(options(), Yard().source.open)
+    yard = Yard()
+    yard.is_dark = True
+    sensor = CameraSensor(options(), yard.source.open)
 
     async def story(next_where):
-        assert (await next_where(seen(0))).reading is not None
+        await next_where(seen(0))
         assert [each.level for each in sensor.find_problems()] == ["note"]
         sensor.override_options({"floor": FLOOR, "delay_ms": 50})
         observation = await next_where(lambda each: each.floor)
@@ -476,5 +484,70 @@ async def test_saved_calibration_and_delay_apply_and_a_dark_camera_claims_no_gro
             "sensor is dark, so it watches no ground"
         ]
         await next_where(lambda each: time.monotonic_ns() - each.captured_ns >= 50_000_000)
+
+    await watch(sensor, story)
+
+
+async def test_dark_camera_counts_only_while_it_still_finds_something(labels):
+    yard = Yard((1, 0, RED))
+    yard.is_dark = True
+    sensor = CameraSensor(options(labels=labels), yard.source.open)
+    sensor.take_name("door")
+
+    async def story(next_where):
+        assert (await next_where(lambda each: each.reading)).reading == {"person": 1}
+        yard.things = ()
+        await next_where(lambda each: each.reading is None)
+        for _ in range(20):
+            assert (await next_where(lambda _: True)).reading is None
+        yard.is_dark = False
+        await next_where(lambda each: each.reading == {"person": 0})
+
+    await watch(sensor, story)
+
+
+@pytest.mark.parametrize("is_dark", [False, True])
+async def test_frozen_camera_counts_nothing_but_keeps_its_obstacles(labels, is_dark):
+    yard = Yard((1, 0, RED))
+    yard.is_dark = is_dark
+    sensor = CameraSensor(options(labels=labels, frozen_ms=100), yard.source.open)
+    sensor.take_name("door")
+
+    async def story(next_where):
+        await next_where(lambda each: each.reading == {"person": 1})
+        yard.is_frozen = True
+        await next_where(lambda each: each.reading is None)
+        for _ in range(20):
+            observation = await next_where(lambda _: True)
+            assert (observation.reading, len(observation.sightings)) == (None, 1)
+        yard.is_frozen = False
+        await next_where(lambda each: each.reading == {"person": 1})
+
+    await watch(sensor, story)
+
+
+@pytest.mark.slow
+async def test_source_that_stays_open_but_sends_nothing_is_away(monkeypatch):
+    monkeypatch.setattr("flockmq.features.cameras.sensor.SILENT_S", 0)
+    sends = threading.Event()
+    sends.set()
+
+    def look():
+        time.sleep(0.004)  # the camera's frame rate; without it, the reader would spin
+        sends.wait()
+        return noisy(hall(1))
+
+    sensor = CameraSensor(options(), Scripted(endless(look)).open)
+
+    async def story(next_where):
+        await next_where(lambda _: True)
+        sends.clear()
+        try:
+            await until(lambda: sensor.report().last_problem == "no frames are arriving", "silence")
+            assert (sensor.report().state, sensor.report().counters["lost"]) == ("away", 0)
+            assert not [each for each in sensor.find_problems() if "are arriving" in each.do]
+        finally:
+            sends.set()
+        await until(lambda: sensor.report().state == "delivering", "its recovery")
 
     await watch(sensor, story)

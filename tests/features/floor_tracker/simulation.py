@@ -18,7 +18,7 @@ from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorScan, Sigh
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.world.floor.geometry import contains
 from flockmq_agent.world.reducer import World
-from tests.agent.world.world_inputs import SITE, clock, delivered
+from tests.agent.world.world_inputs import SITE, WALL_MS, clock, delivered
 
 FRAME = "hall"
 SCAN_S = 0.2
@@ -47,7 +47,7 @@ class SimulatedDevice:
         """What the last scan has left for obstacle events."""
         config = msgspec.convert({"frame": FRAME, **floor}, FloorConfig)
         context = SimpleNamespace(
-            local_device=self, world=self.world, config=SimpleNamespace(floor=config)
+            local_device=self, world=self.world, config=SimpleNamespace(floor=config, sensors=())
         )
         self.observer = FloorObserver(
             context, "", 10_000, PoseHistory(config), lambda _, why: self.rejected.append(why)
@@ -60,6 +60,9 @@ class SimulatedDevice:
 
     def publish(self, topic, message):
         self._simulation.send(self, topic, encode(message))
+
+    def now_ms(self):
+        return WALL_MS + round(self._simulation.now_s * 1_000) + self.clock_error_ms
 
     def delete(self, topic):
         self._simulation.send(self, topic, b"")

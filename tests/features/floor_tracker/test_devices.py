@@ -8,6 +8,7 @@ import time
 import pytest
 
 from flockmq import Sighting
+from flockmq.features.floor_tracker.landmarks import DETECTIONS_MIN
 from flockmq.testing import LocalFleet, until
 from flockmq_agent.contract.limits import SENSORS_MAX
 from tests.features.floor_tracker.devices import Eyes, places, problems, scanning, send, thing
@@ -222,7 +223,8 @@ async def test_partition_heals_without_duplicates_and_ids_survive_a_restart():
 async def test_landmarks_and_zones_survive_a_restart_and_a_look_deletes_the_landmark():
     async with LocalFleet() as fleet:
         device = await fleet.add_device(observer("a", remember=["pallet"], zones=PRESS))
-        await send(device, [thing("pallet", 1, 1), PERSON])
+        for _ in range(DETECTIONS_MIN):
+            await send(device, [thing("pallet", 1, 1), PERSON])
         await fleet.restart("a")
         await asyncio.sleep(3)
         device = fleet.device("a")
@@ -330,7 +332,6 @@ async def test_observer_without_coverage_reports_its_kinds():
         assert device.world.floor("hall").observers[0].report.kinds == ("pallet",)
 
 
-@pytest.mark.interpreted
 async def test_scan_ages_while_it_waits_for_the_end_of_a_long_turn(monkeypatch):
     async with LocalFleet() as fleet:
         device = await fleet.add_device(observer("a"))

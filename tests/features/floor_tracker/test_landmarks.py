@@ -83,7 +83,7 @@ async def test_pallet_that_is_carried_away_leaves_nothing_at_its_old_place(view)
         assert not simulation.reader.floor.objects
 
 
-async def test_pallet_that_both_parts_of_a_split_remember_is_one_object_and_then_one_landmark():
+async def test_pallet_that_both_parts_of_a_split_remember_is_one_object_until_its_place_is_empty():
     simulation = Simulation(noise_m=0.02)
     simulation.apart, simulation.things = {"a"}, {"pallet": ("pallet", 3, 4)}
     a, b = (simulation.add(name, remember=["pallet"]) for name in "ab")
@@ -91,11 +91,10 @@ async def test_pallet_that_both_parts_of_a_split_remember_is_one_object_and_then
     a.view = b.view = ELSEWHERE
     await asyncio.sleep(6)
     simulation.heal()
-    assert len(a.floor.landmarks) == 2
     assert simulation.id_of("pallet", a) == simulation.id_of("pallet", b)
-    b.view = HALL
+    b.view, simulation.things = HALL, {}
     await asyncio.sleep(landmarks.ABSENT_S + 1)
-    assert [*a.floor.landmarks] == [simulation.id_of("pallet", a)]
+    assert not a.world.floor_state.landmarks.stored
 
 
 async def test_full_floor_says_that_it_remembers_no_more(monkeypatch):
@@ -103,3 +102,16 @@ async def test_full_floor_says_that_it_remembers_no_more(monkeypatch):
     simulation, robot = await remembered(second=("pallet", 9, 9))
     assert len(simulation.reader.floor.objects) == 1
     assert "can remember at most" in robot.rejected[0]
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize("speed_mps", [2, 0.3])
+async def test_pallet_that_is_picked_up_keeps_its_id_and_gets_its_velocity(speed_mps):
+    simulation, robot = await remembered()
+    first, start_s = simulation.id_of("pallet"), simulation.now_s + 2
+    simulation.things["pallet"] = lambda s: ("pallet", 3 + max(s - start_s, 0) * speed_mps, 4)
+    robot.view = HALL
+    await asyncio.sleep(6)
+    (found,) = simulation.reader.floor.objects.values()
+    assert (found.id, found.vx_mps) == (first, pytest.approx(speed_mps, abs=0.15))
+    assert not robot.floor.landmarks

@@ -192,3 +192,48 @@ async def test_device_with_commands_has_one_row_at_the_nearest_place():
             await fleet.device("a").publish("local/flockmq/scan/eye", scan)
             await stand(fleet, 0.1, a={"x_m": 0}, b={"x_m": 3, "load_kg": 2})
         assert rows(fleet, "a", "robot", "x", "fields.load_kg") == {"b": [2.7, 2]}
+
+
+LIDAR = ROBOT | {"remember": ["can"], "observers": {"lidar": {"range_m": 4}}}
+
+
+async def face_each_other(fleet, kind, seen_by_a, seen_by_b):
+    """Let a at x = 0 and b at x = 2 detect objects of a class at these x, and return x of a's rows."""
+    for _ in range(8):
+        await stand(fleet, 0.1, a={"x_m": 0}, b={"x_m": 2})
+        for name, seen in ("a", seen_by_a), ("b", seen_by_b):
+            scan = [{"kind": kind, "x": x, "y": 0} for x in seen]
+            await fleet.device(name).publish("local/flockmq/scan/lidar", scan)
+    await asyncio.sleep(0.05)
+    return [x for (x,) in rows(fleet, "a", kind, "x").values()]
+
+
+@pytest.mark.slow_cases
+@pytest.mark.parametrize(
+    ("kind", "seen_by_a", "seen_by_b", "expected"),
+    [
+        ("obstacle", [1.85], [0.15], [1.85]),
+        ("obstacle", [1.85], [0.1, -0.35], [-0.35, 1.85]),
+        ("obstacle", [1.85], [0.5], [0.5, 1.85]),
+        ("obstacle", [0.3, 1.85], [0.3], [0.3, 1.85]),
+        ("obstacle", [], [0.15], [0.15]),
+        ("person", [1.85], [0.15], [0.15, 1.85]),
+        ("can", [1.85], [0.15], [0.15, 1.85]),
+    ],
+    ids=["itself", "a second", "too far", "seen by both", "no such sensor", "person", "target"],
+)
+async def test_robot_is_not_its_own_obstacle_if_a_neighbour_has_another_class_for_it(
+    kind, seen_by_a, seen_by_b, expected
+):
+    async with swarm(*"ab", floor=LIDAR) as fleet:
+        assert await face_each_other(fleet, kind, seen_by_a, seen_by_b) == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("view_deg", "has_commands"), [(90, False), (360, True)])
+async def test_detection_at_a_robot_stays_outside_its_view_and_for_commands(view_deg, has_commands):
+    floor = ROBOT | {"observers": {"lidar": {"range_m": 4, "view_deg": view_deg}}}
+    async with swarm(*"ab", floor=floor) as fleet:
+        if has_commands:
+            fleet.device("a").world.floor_state.required.add(500_000_000, (), -math.inf)
+        assert await face_each_other(fleet, "obstacle", [1.85], [-0.2]) == [-0.2, 1.85]

@@ -32,7 +32,7 @@ class WatchedJournal:
     def update(self, after_s=1, **report):
         """Return what the journal says about the next second."""
         before = len(self.journal.events)
-        self.now_ns += after_s * S
+        self.now_ns += round(after_s * S)
         self.journal.update(self.world.snapshot(), REPORT | report)
         return [(event.level, event.text) for event in list(self.journal.events)[before:]]
 
@@ -62,6 +62,18 @@ def test_sensor_that_stops_and_returns_is_named(fleet):
     assert fleet.update() == [("bad", "door of b is silent")]
     fleet.send(resources("b", 2, sensors={"door": "delivering", "till": "delivering"}))
     assert fleet.update() == [("good", "door of b delivers again")]
+
+
+def test_camera_that_is_dark_or_frozen_is_named_until_it_sees_again(fleet):
+    def events(at_ms, blind, state="delivering"):
+        fleet.send(resources("b", at_ms, sensors={"door": state}, blind=blind))
+        return fleet.update(0.1)
+
+    assert events(0, {"door": "without its detector"}) == []
+    assert events(1, {"door": "dark", "objects": "dark"}) == [("note", "door of b is dark")]
+    assert events(2, {"door": "silent"}) == []
+    assert events(3, {"door": "frozen"}, "impaired") == [("bad", "door of b is frozen")]
+    assert events(4, {}) == [("good", "door of b delivers again")]
 
 
 def test_alerts_of_rules_are_events(fleet):

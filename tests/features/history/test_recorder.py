@@ -2,61 +2,13 @@
 
 import contextlib
 import errno
-import json
 
 import pytest
 
 from flockmq.features.history.limits import SILENT_HOURS, VALUES_MAX
-from flockmq.features.history.recorder import FILE, HistoryRecorder
-from flockmq_agent.contract import messages
+from flockmq.features.history.recorder import FILE, HistoryRecorder, Series
 from flockmq_agent.core.reports.fields import HistoryStatus
-from flockmq_agent.world.reducer import World
-from flockmq_broker.topics import topic_names
-from flockmq_broker.topics.delivered import Delivered
-
-SITE = "town"
-START_MS = 1_750_000_020_000
-
-
-class Here:
-    """A recorder on virtual time."""
-
-    def __init__(self, folder):
-        self.now_ms = START_MS
-        self.clock = 0
-        self.world = World(SITE, "a")
-        self.recorder = HistoryRecorder(folder, self.world, lambda: self.now_ms, 7, 10)
-
-    def send(self, device="a", name="gas", **reading):
-        self.clock += 1
-        topic = topic_names.sensor_topic(site=SITE, device=device, name=name)
-        payload = json.dumps(reading).encode()
-        sent = Delivered(device, 1, self.clock, 0, topic, payload, retained=False, rebuild=False)
-        self.world.apply(sent, self.clock)
-        self.recorder.take("sensor", device, name, payload)
-
-    def infer(self, **outputs):
-        self.clock += 1
-        topic = topic_names.inference_topic(site=SITE, device="a", name="heating")
-        result = messages.Inference(
-            name="heating", version="1", tick_s=1, horizon_s=0, forecast=(), latency_ms=1,
-            state_age_ms=0, at_ms=9, outputs=outputs,
-        )  # fmt: skip
-        payload = messages.encode(result)
-        sent = Delivered("a", 1, self.clock, 0, topic, payload, retained=False, rebuild=False)
-        self.world.apply(sent, self.clock)
-        self.recorder.take("inference", "a", "heating", payload)
-
-    async def pass_time(self, minutes=1.0):
-        """Let time pass, and the last minute be written."""
-        self.recorder.tick()
-        self.now_ms += int(minutes * 60_000)
-        self.recorder.tick()
-        if self.recorder._writing is not None:
-            await self.recorder._writing
-
-    async def read(self, *paths, minutes=60, points=60):
-        return await self.recorder.read(paths, minutes, points)
+from tests.features.history.recorders import START_MS, Here
 
 
 async def run(story, folder):
@@ -132,6 +84,31 @@ async def test_long_times_are_summed_up(tmp_path):
         [points] = (await here.read("sensor/a/gas/ppm", minutes=60, points=6)).values()
         assert 6 <= len(points) <= 7
         assert (min(p[1] for p in points), max(p[3] for p in points)) == (0.0, 59.0)
+
+    await run(story, tmp_path)
+
+
+async def test_new_value_has_the_same_points_in_every_range(tmp_path):
+    async def story(here):
+        for ppm, minutes in (1, 1), (2, 3), (6, 70), (7, 1):
+            here.send(ppm=ppm)
+            await here.pass_time(minutes)
+        points = [(75, 1, 1, 1), (74, 2, 2, 2), (71, 6, 6, 6), (1, 7, 7, 7)]
+        for days in 1, 7, 30:
+            found = await here.recorder.read(["sensor/a/gas/ppm"], days * 1_440, 240)
+            assert found == {"sensor/a/gas/ppm": Series(START_MS // 60_000 + 75, 1, points)}
+
+    await run(story, tmp_path)
+
+
+async def test_hours_begin_on_the_hour_and_weigh_the_same(tmp_path):
+    async def story(here):
+        here.now_ms -= here.now_ms % 7_200_000
+        for ppm, minutes in (1, 120), (2, 60), (10, 1), (10, 1), (10, 1):
+            here.send(ppm=ppm)
+            await here.pass_time(minutes)
+        [series] = (await here.recorder.read(["sensor/a/gas/ppm"], 1_440, 2)).values()
+        assert (series.step, series.points) == (120, [(183, 1, 1, 1), (63, 2, 6, 10)])
 
     await run(story, tmp_path)
 

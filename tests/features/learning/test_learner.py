@@ -350,7 +350,8 @@ async def test_damaged_examples_are_kept_and_the_others_count(tmp_path):
 
 
 @pytest.mark.slow
-async def test_page_teaches_and_forgets(tmp_path):
+async def test_page_teaches_and_forgets(tmp_path, monkeypatch):
+    monkeypatch.setattr(learner, "CURRENT_S", 3_600)
     draft = packed(tmp_path / "models")
 
     async with fleets.device(tmp_path, http=HttpConfig(port=0)) as each:
@@ -369,6 +370,9 @@ async def test_page_teaches_and_forgets(tmp_path):
             await shake(each, "drill")
             known = json.loads((await ask("labels"))[1])
             assert (known["now"], known["labels"][0]["examples"]) == ("drill", 2)
+            with monkeypatch.context() as patch:
+                patch.setattr(learner, "CURRENT_S", 0)
+                assert json.loads((await ask("labels"))[1])["now"] == ""
             status, reason = await ask("teach", label="saw", forget=True)
             assert (status, reason) == (
                 409,
@@ -376,7 +380,8 @@ async def test_page_teaches_and_forgets(tmp_path):
             )
             assert (await ask("teach", label=7))[0] == 400
             assert (await ask("teach", label="Drill", forget=True))[0] == 200
-            assert json.loads((await ask("labels"))[1])["labels"] == []
+            known = json.loads((await ask("labels"))[1])
+            assert (known["now"], known["labels"]) == ("", [])
 
 
 @pytest.mark.slow

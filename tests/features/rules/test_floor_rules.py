@@ -1,5 +1,8 @@
 """Rules about the floor on several devices."""
 
+import pytest
+
+from flockmq_agent.core.config.tables.rules import RuleConfig
 from tests.agent.world.floor_messages import layout, scan, thing
 from tests.features.rules.fleets import RuleFleet, gas
 
@@ -41,3 +44,16 @@ def test_each_device_acts_on_what_is_nearest_to_itself():
     assert [(by, device, state) for by, device, _, state in fleet.states()] == [
         ("b", "b", "on"), ("a", "a", "on"), ("b", "b", "off"), ("a", "a", "off"),
     ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("keys", "states"), [({}, ["on", "off", "on"]), ({"pause_s": 10}, ["on", "off"])]
+)
+def test_second_person_raises_an_alert_at_once_unless_a_pause_is_written(keys, states):
+    rule = RuleConfig(name="press", when="floor/hall/zones.press.person", above=0, **keys)
+    fleet = RuleFleet("a", rules=[rule])
+    fleet.tell(layout())
+    for things in ([thing(1, 4, 2)], [], [thing(2, 4, 2)]):
+        fleet.tell(scan(*things))
+        fleet.run(1)
+    assert [state for *_, state in fleet.states()] == states

@@ -94,6 +94,16 @@ async def test_all_sites_get_one_version_with_all_its_files(operators, monkeypat
         assert sha256_of(b"".join(map(broker.retained.get, parts))) == content.sha256
 
 
+@pytest.mark.virtual_time
+async def test_go_for_a_silent_site_fails_since_it_could_start_nobody(operators):
+    broker = Broker(0)
+    access = Access(broker, operators[0])
+    await publish_setting_to_sites(access, SettingChange("flockmq-stop", "true"), ["north"])
+    with pytest.raises(NoDevice, match="site north does not answer"):
+        await publish_setting_to_sites(access, SettingChange("flockmq-stop", "null"), ["north"])
+    assert value_of(broker.retained["flock/v1/north/setting/flockmq-stop"]) is True
+
+
 async def test_number_that_no_operator_has_signed_blocks_nobody(operators):
     """A gateway may write what it likes for its own site."""
     broker = Broker(0)

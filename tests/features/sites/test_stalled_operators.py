@@ -198,7 +198,9 @@ async def test_values_of_all_sites_are_sent_before_any_answer(operators, monkeyp
                 await asyncio.sleep(0)
                 raise NoDevice("killed")
 
-    assert await story.publish(kind, story.anna, "aaa", Killed) == "killed"
+    error = await story.publish(kind, story.anna, "aaa", Killed)
+    assert error.startswith("the outcome is unknown")
+    assert "killed" in error
     assert set(story.values(kind)) == {"aaa"}
 
 

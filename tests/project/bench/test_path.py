@@ -6,7 +6,6 @@ from bench.benchmarks import path
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted  # the profiler does not see functions in machine code
 async def test_counts_the_way_of_a_message():
     found = (await path.run(quick=True)).json()
     assert found["problems"] == []

@@ -1,4 +1,4 @@
-"""`team`, run very small: the rovers collect samples, and do worse if they share nothing."""
+"""`team`, run very small: the rovers collect litter, and do worse if they share nothing."""
 
 import pytest
 
@@ -9,18 +9,17 @@ from bench.rovers import lab
 pytestmark = pytest.mark.slow
 
 
-async def test_rovers_without_sharing_collide_and_collect_less():
-    found = (await team.run(quick=True, only=["perfect", "none", "tcp-loss"], seconds=60)).systems
-    assert [each["bumps_per_min"] > 0 for each in found.values()] == [False, True, False]
-    perfect, none, lossy = (each["samples_per_min"] for each in found.values())
-    assert 0 < none < min(perfect, lossy)
+async def test_ideal_maps_collect_more_if_they_are_shared():
+    found = (await team.run(quick=True, only=["perfect", "none"], seconds=40)).systems
+    assert 0 < found["none"]["pieces_per_min"] < found["perfect"]["pieces_per_min"]
+    assert found["perfect"]["bumps"] == 0
 
 
-async def test_agent_on_whole_devices_goes_on_to_further_samples():
-    result = await team.run(quick=True, only=["flockmq-loss"], seconds=25)
+async def test_agent_on_whole_devices_goes_on_to_other_pieces():
+    result = await team.run(quick=True, only=["flockmq-loss"], seconds=15)
     figures = result.systems["flockmq-loss"]
-    assert figures["samples_per_min"] * 25 / 60 > 5, "no rover has got to a second sample"
-    assert figures["bumps_per_min"] == 0
+    assert 24 - figures["never_collected"] > 4, "no rover has got to a second piece"
+    assert figures["bumps"] == 0
     assert result.ratios.keys() == TARGETS["team"].keys()
 
 
@@ -31,4 +30,4 @@ async def test_real_rovers_are_timed():
         pytest.skip(reason)
     figures = (await team.run(quick=True, only=["flockmq-real"])).systems["flockmq-real"]
     assert figures["to_motors_p50_ms"] > 0
-    assert figures["cpu_percent"] > 0
+    assert figures["cpu_percent"] > figures["agent_cpu_percent"] > 0

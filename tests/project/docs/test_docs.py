@@ -28,6 +28,7 @@ NOT_FILES = {
     "sim/scenarios/rule_NN.py",
     "detector.py",
     "drive.py",
+    "rover_control.py",
     "scout.py",
     "train.py",
 }

@@ -36,11 +36,8 @@ NAMED_OTHERWISE = {
 """Packages whose modules have another name."""
 FROM_ELSEWHERE = {
     "_pytest": "is part of pytest",
-    "hatchling": "builds the wheel",
-    "mypyc": "is part of mypy",
     "picamera2": "is a package of Raspberry Pi OS",
     "pip": "is in each virtual environment",
-    "setuptools": "is needed with mypyc",
     **dict.fromkeys(("libcst", "mutmut"), "is installed for tools/mutate.py; see tests/README.md"),
     **dict.fromkeys(
         (

@@ -20,12 +20,17 @@ PAGE = "README.md"
 
 
 def block(language):
-    (text,) = (each.text for each in blocks(PAGE) if each.language == language)
-    return text
+    return [each.text for each in blocks(PAGE) if each.language == language][-1]
+
+
+def test_first_agent_is_that_of_the_template():
+    first, _ = (each.text for each in blocks(PAGE) if each.language == "python")
+    assert first == (ROOT / "deploy/swarm/agent.py").read_text()
 
 
 def test_every_command_is_tested():
-    tested = {*commands("docs/guide/swarm.md"), *commands("docs/guide/boards.md")}
+    pages = "docs/guide/swarm.md", "docs/features/swarm-in-compose.md", "docs/guide/boards.md"
+    tested = {line for page in pages for line in commands(page)}
     others = [line.split()[:2] for line in commands(PAGE) if line not in tested]
     assert others == [["git", "clone"], ["make", "demo"], ["make", "test"], ["mosquitto_sub", "-p"]]
     assert "flockmq demo swarm $(OPTIONS)" in (ROOT / "Makefile").read_text()

@@ -107,7 +107,7 @@ def test_topic_says_when_it_is_sent_and_has_a_valid_example(row):
 def test_operations_have_the_payloads_methods_and_limits_that_the_page_names():
     text = section("topics.md", "Operations of agents")
     rows = re.findall(r"(?m)^\| `(\S+)` \| (.+) \| ?`?(\w*)`? \|$", text)
-    assert len(rows) == 11
+    assert len(rows) == 12
     for topic, payloads, method in rows:
         for payload in re.findall(r"`(.+?)`|empty", payloads):
             read_operation("local/flockmq/" + re.sub(r"{\w+}", "a", topic), payload.encode())

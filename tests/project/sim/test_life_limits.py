@@ -7,8 +7,6 @@ from functools import wraps
 from math import inf
 from types import SimpleNamespace
 
-import pytest
-
 from sim.devices.releases import PRESENT, release
 from sim.lives import checker, limits
 from sim.lives.agents import SharedReport
@@ -17,8 +15,6 @@ from sim.lives.fleet import DAY_S, run_fleet
 from sim.lives.small_tables import READINGS_MAX
 from sim.lives.view import Key
 from sim.lives.write import Write
-
-pytestmark = pytest.mark.interpreted
 
 DOOR, MODE = Key("reading", "a/door"), Key("retained", "kept/mode")
 ROCK, CELL = Key("obstacle", "a/rock"), Key("record", "cells/a")

@@ -43,7 +43,6 @@ def run(*arguments):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_checker_finds_what_was_changed_behind_its_back():
     async def story(fleet):
         async def take(*kinds):
@@ -86,7 +85,6 @@ def test_checker_finds_what_was_changed_behind_its_back():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_order_that_no_device_has_any_longer_is_within_a_limit_only_once_it_is_reported():
     async def story(fleet):
         def limits():
@@ -117,7 +115,6 @@ def test_order_that_no_device_has_any_longer_is_within_a_limit_only_once_it_is_r
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_device_that_is_killed_soon_after_a_link_can_still_prove_its_neighbours_value():
     async def story(fleet):
         gone, witness, new = (fleet.add(name, release(PRESENT), is_leaf=False) for name in "bac")
@@ -137,7 +134,6 @@ def test_device_that_is_killed_soon_after_a_link_can_still_prove_its_neighbours_
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     "life",
     [
@@ -154,7 +150,6 @@ def test_lives_that_once_lost_writes_pass(life, monkeypatch):
     assert not simulate(Options(*life)).violations
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     "day",
     [
@@ -184,7 +179,6 @@ async def write_on_an_empty_disk(fleet, step, board):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.usefixtures("history")
 def test_last_release_shows_the_operations_of_agents_and_returns_a_lost_replica():
     async def story(fleet):
@@ -204,7 +198,6 @@ def test_last_release_shows_the_operations_of_agents_and_returns_a_lost_replica(
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.usefixtures("history")
 @pytest.mark.parametrize(
     "releases",
@@ -230,7 +223,6 @@ def test_all_agree_after_a_life(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_board_that_stops_during_a_read_back_first_sends_what_it_has_held_back():
     async def story(fleet):
         writer, other = (fleet.add(name, release(PRESENT), is_leaf=False) for name in "ab")
@@ -274,7 +266,6 @@ async def start_boards(fleet, names):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize("hazard", HAZARDS)
 def test_fleet_survives_a_hazard(hazard):
     result = simulate(Options(3, 3, f"retain,reading,{hazard}"))
@@ -283,7 +274,6 @@ def test_fleet_survives_a_hazard(hazard):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_difference_needs_an_alarm_that_names_its_topic():
     async def story(fleet):
         def unreported():
@@ -304,7 +294,6 @@ def test_difference_needs_an_alarm_that_names_its_topic():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_readings_have_only_the_promised_time(monkeypatch):
     def compare_late(part, *arguments, compare=ReadingsPart._compare):
         if asyncio.get_running_loop().time() > 40:
@@ -315,7 +304,6 @@ def test_readings_have_only_the_promised_time(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_new_board_gets_the_message_of_a_device_that_has_booted_with_an_old_time():
     async def story(fleet):
         (late,) = await start_boards(fleet, "a")
@@ -335,7 +323,6 @@ def test_new_board_gets_the_message_of_a_device_that_has_booted_with_an_old_time
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_setting_that_has_lost_a_tie_applies_once_the_winner_is_revoked(monkeypatch):
     async def story(fleet):
         def speed(board):
@@ -365,7 +352,6 @@ def test_setting_that_has_lost_a_tie_applies_once_the_winner_is_revoked(monkeypa
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_alert_outlasts_the_removal_of_the_device_that_has_raised_it():
     async def story(fleet):
         fleet.has_rule = True
@@ -388,7 +374,6 @@ def test_alert_outlasts_the_removal_of_the_device_that_has_raised_it():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize("learns_from", ["neighbour", "time server"])
 def test_deletion_gets_its_true_date_after_weeks_without_the_time(learns_from):
     async def story(fleet):
@@ -413,7 +398,6 @@ def test_deletion_gets_its_true_date_after_weeks_without_the_time(learns_from):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_office_issues_an_identity_after_a_long_pause(tmp_path):
     """The authority then asks whether its clock is synchronised."""
 

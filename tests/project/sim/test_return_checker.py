@@ -35,7 +35,6 @@ def test_ghosts_of_a_restarted_rover(lost, pictures, ghosts):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_buoy_of_an_earlier_step_does_not_turn_the_old_picture_into_ghosts():
     async def story(fleet):
         scout, rover = (fleet.add(name, release(PRESENT_RELEASE), is_leaf=False) for name in "ab")

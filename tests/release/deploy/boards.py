@@ -34,9 +34,6 @@ cmp -s constraints.txt fetcher/constraints.txt ||
 mv constraints.txt fetcher
 """
 OFFLINE = "[global]\nno-index = true\nfind-links = /home/pi/wheels\n"
-LITTLE_MEMORY = """sed 's/^MemAvailable:.*/MemAvailable: 400000 kB/' /proc/meminfo >meminfo
-sudo mount --bind meminfo /proc/meminfo"""
-"""The installer then does not compile, which would take minutes."""
 MARKS = [
     pytest.mark.long,
     pytest.mark.timeout(3600),
@@ -112,7 +109,6 @@ class Board:
 
     def switch_on(self):
         self.network.tool("up", self.name, self.number)
-        self.network.tool("run", self.name, LITTLE_MEMORY)
 
     def switch_off(self):
         self.network.tool("down", self.name)
@@ -129,7 +125,7 @@ class Board:
         with started(invite, cwd=laptop) as inviting:
             line = next(line for line in inviting.stdout if " --at " in line)
             invitation = " ".join(line.split()[-3:])  # CODE --at ADDRESS
-            self.shell(f"sudo deploy/pi/install --plain --swarm ~/{swarm} --join {invitation}")
+            self.shell(f"sudo deploy/pi/install --swarm ~/{swarm} --join {invitation}")
             assert inviting.wait(DEADLINE_S) == 0
 
     def until_printed(self, line, text):

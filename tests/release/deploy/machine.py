@@ -38,12 +38,9 @@ def main():
 
 BACKEND = """
 import os, shutil
-from pathlib import Path
 def build_wheel(directory, *_):
-    wheel = "{compiled}" if os.environ.get("HATCH_BUILD_HOOK_ENABLE_CUSTOM") == "true" else "{plain}"
-    return Path(shutil.copy(wheel, directory)).name
+    return os.path.basename(shutil.copy("{wheel}", directory))
 """
-"""Builds one of two wheels; a missing one is a compiler that fails."""
 
 
 class Machine:
@@ -55,7 +52,9 @@ class Machine:
 
     def __init__(self, folder):
         self.folder = folder
-        for name in (*FOLDERS, "work", "bin", "net", "packages", "etc/udev/rules.d"):
+        self.registry = folder / "registry"
+        """The only place where pip finds dependencies."""
+        for name in (*FOLDERS, "registry", "work", "bin", "net", "packages", "etc/udev/rules.d"):
             (folder / name).mkdir(parents=True, exist_ok=True)
         self._calls = folder / "calls"
         self._fail = folder / "fail"
@@ -116,6 +115,7 @@ esac
             "PATH": f"{self.folder}/bin:/usr/local/bin:{os.environ['PATH']}",
             "PIP_CONFIG_FILE": os.devnull,
             "PIP_NO_INDEX": "1",
+            "PIP_FIND_LINKS": str(self.registry),
         }
         with _keyboard(typed) as keyboard:
             return subprocess.run(
@@ -160,36 +160,60 @@ def _keyboard(typed):
         os.close(keyboard)
 
 
-def make_wheel(folder, version, refuses="nothing"):
+def make_wheel(folder, version, refuses="nothing", modules=(), requires=(), pins=""):
     """Write a wheel of a small flockmq, with the files that the real one has for the installer.
 
-    `refuses` is the argument with which its command fails.
+    Args:
+        folder: Where to write it.
+        version: Its version.
+        refuses: The argument with which its command fails.
+        modules: The names of additional, empty files.
+        requires: Its dependencies, which may belong to the extra `camera`.
+        pins: Its constraints.txt; None leaves that file out.
     """
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     shared = project["tool"]["hatch"]["build"]["targets"]["wheel"]["shared-data"]
-    info = f"flockmq-{version}.dist-info"
+    data = f"flockmq-{version}.data/data"
     files = {
         "flockmq_small.py": SMALL.format(version=version, refuses=refuses),
-        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: flockmq\nVersion: {version}\n",
-        f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
-        f"{info}/entry_points.txt": "[console_scripts]\nflockmq = flockmq_small:main\n",
-        f"{info}/RECORD": "",
+        f"flockmq-{version}.dist-info/entry_points.txt": "[console_scripts]\nflockmq = flockmq_small:main\n",
+        **dict.fromkeys(modules, ""),
     }
-    path = folder / f"flockmq-{version}-py3-none-any.whl"
-    with zipfile.ZipFile(path, "w") as wheel:
-        for name, text in files.items():
-            wheel.writestr(name, text)
+    pins_path = shared.pop("constraints.txt")
+    if pins is not None:
+        files[f"{data}/{pins_path}"] = pins
+    needs = "".join(f"Requires-Dist: {each}\n" for each in requires)
+    path = write_wheel(folder, "flockmq", version, files, f"Provides-Extra: camera\n{needs}")
+    with zipfile.ZipFile(path, "a") as wheel:
         for source, target in shared.items():
             for file in filter(Path.is_file, (ROOT / source).iterdir()):
-                wheel.write(file, f"flockmq-{version}.data/data/{target}/{file.name}")
+                wheel.write(file, f"{data}/{target}/{file.name}")
     return path
 
 
-def make_source(folder, plain, compiled):
-    """Write a project whose build results in one of two wheels, depending on whether machine code is asked for."""
+def write_wheel(folder, name, version, files, metadata=""):
+    """Write a wheel with these texts by their paths, and these additional lines of metadata."""
+    info = f"{name}-{version}.dist-info"
+    about = {
+        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n{metadata}",
+        f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+        f"{info}/RECORD": "",
+    }
+    path = folder / f"{name}-{version}-py3-none-any.whl"
+    with zipfile.ZipFile(path, "w") as wheel:
+        for file, text in (files | about).items():
+            wheel.writestr(file, text)
+    return path
+
+
+def make_repository(folder, wheel, pins):
+    """Write a git repository with this constraints.txt, whose build results in this wheel."""
     folder.mkdir()
-    (folder / "backend.py").write_text(BACKEND.format(plain=plain, compiled=compiled))
+    (folder / "constraints.txt").write_text(pins)
+    (folder / "backend.py").write_text(BACKEND.format(wheel=wheel))
     (folder / "pyproject.toml").write_text(
         '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n'
     )
+    commit = "git -c user.name=test -c user.email=test@localhost commit -qm Start"
+    subprocess.run(["sh", "-c", f"git init -q && git add . && {commit}"], cwd=folder, check=True)
     return folder

@@ -69,9 +69,16 @@ def until_driving(boards, version):
 
 def edit_the_folder(laptop, boards):
     edit(
-        laptop.swarm / "agent.py", "import aiomqtt\n", "import aiomqtt, paho.mqtt.client, serial\n"
+        laptop.swarm / "agent.py",
+        "from rover_control",
+        "import aiomqtt, serial\nfrom rover_control",
     )
-    edit(laptop.swarm / "agent.py", "agent/driver/", "agent/pilot/")
+    heartbeat = 'report.publish("local/flockmq/agent/pilot/heartbeat")'
+    edit(
+        laptop.swarm / "agent.py",
+        "        for name, (x_m",
+        f"        {heartbeat}\n        for name, (x_m",
+    )
     (laptop.swarm / "requirements.txt").write_text(f"{REQUIREMENT}\n")
     edit(laptop.swarm / "rover.toml", "[http]\n", "[http]\nport = 8099\n")
     shutil.copytree(laptop.folder / "ca", laptop.swarm / "ca")
@@ -100,7 +107,7 @@ def break_the_folder(laptop, board):
         assert reason in board.shell(UPDATE, fails=True)
         assert board.shell(PROCESSES) == before
         laptop.copy_to(board)
-    edit(board.home / "my-swarm/agent.py", "import asyncio", "import numpi")
+    edit(board.home / "my-swarm/agent.py", "from rover_control", "import numpi\nfrom rover_control")
     assert "No module named 'numpi'" in board.shell(UPDATE, fails=True)
 
 

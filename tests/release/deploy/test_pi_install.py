@@ -1,7 +1,6 @@
 """`deploy/pi/install` with a small wheel; `tests/release/docker/test_pi_install.py` installs flockmq itself."""
 
 import os
-import shlex
 import shutil
 import subprocess
 import sys
@@ -12,7 +11,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from tests.project.docs.pages import edit
-from tests.release.deploy.machine import INSTALL, Machine, make_source, make_wheel
+from tests.release.deploy.machine import INSTALL, Machine, make_repository, make_wheel, write_wheel
 from tests.support.paths import ROOT
 
 UNIT = "/etc/systemd/system/flockmq.service"
@@ -20,7 +19,6 @@ RULES = "/etc/udev/rules.d/60-flockmq-edgetpu.rules"
 WIFI = "/etc/NetworkManager/conf.d/flockmq-wifi.conf"
 RETRIES = "/etc/NetworkManager/conf.d/flockmq-retries.conf"
 ENROL = "sudo flockmq fleet enroll CODE"
-GET_COMPILER = "apt-get install -y -qq --no-install-recommends gcc python3-dev"
 WRITE_CONFIG = "runuser -u flockmq -- sh -c 'echo 1 >/var/lib/flockmq/device.toml'"
 
 
@@ -258,6 +256,52 @@ def test_wifi_and_the_wait_for_the_time_are_set_up_once(machine, tmp_path):
     assert machine.files() == before
 
 
+REQUIRES = ("needed", "optional; extra == 'camera'")
+PINS = "needed==1\noptional==1\n"
+
+
+def offer_dependencies(machine):
+    for name in ("needed", "optional"):
+        for version in ("1", "2"):
+            write_wheel(machine.registry, name, version, {})
+
+
+def installed_dependencies(machine):
+    listed = done(machine.shell("ls /opt/flockmq/lib/*/site-packages")).split()
+    return [
+        name.removesuffix(".dist-info")
+        for name in listed
+        if name.startswith(("needed", "optional"))
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "what", ["{wheel}[camera]", "{clone}[camera]", "flockmq[camera] @ git+file://{clone}"]
+)
+def test_each_source_gets_its_own_pins(machine, tmp_path, what):
+    offer_dependencies(machine)
+    wheel = make_wheel(tmp_path, "1", requires=REQUIRES, pins=PINS)
+    clone = make_repository(tmp_path / "clone", wheel, PINS)
+    (tmp_path / "flockmq").mkdir()  # an unrelated clone where the installer is run
+    (tmp_path / "flockmq/constraints.txt").write_text("needed==2\n")
+    done(machine.install(what.format(wheel=wheel, clone=clone)))
+    assert installed_dependencies(machine) == ["needed-1", "optional-1"]
+
+
+@pytest.mark.slow
+def test_upgrade_replaces_untested_versions_unless_it_is_undone(machine, tmp_path):
+    offer_dependencies(machine)
+    told = done(machine.install(make_wheel(tmp_path, "1", requires=REQUIRES, pins=None)))
+    assert "does not list its tested dependencies" in told
+    machine.set_service("active")
+    failed(machine.install(make_wheel(tmp_path, "2", refuses="run", requires=REQUIRES, pins=PINS)))
+    assert installed_dependencies(machine) == ["needed-2"]
+    assert "needed" not in done(machine.shell("cat /opt/flockmq/constraints.txt"))
+    done(machine.install(make_wheel(tmp_path, "3", requires=REQUIRES, pins=PINS)))
+    assert installed_dependencies(machine) == ["needed-1"]
+
+
 def constraints_on(suite, folder):
     """Return the installer's pins on a release of Debian that has no numpy yet."""
     (folder / "os-release").write_text(f"VERSION_CODENAME={suite}\n")
@@ -292,43 +336,21 @@ def test_pins_on_debian_12_accept_the_numpy_1_that_its_packages_need(tmp_path):
     assert refusing == []
 
 
-def install_source(machine, source, *options, free_mb):
-    """Run the installer with this much free memory, where Python's headers are missing."""
-    (machine.folder / "meminfo").write_text(f"MemAvailable: {free_mb * 1024} kB\n")
-    (machine.folder / "headers").mkdir(exist_ok=True)
-    return machine.shell(
-        f"""mount --bind {machine.folder}/meminfo /proc/meminfo
-        headers=$(/usr/bin/python3 -Ic 'import sysconfig; print(sysconfig.get_path("include"))')
-        [ ! -e "$headers" ] || mount --bind {machine.folder}/headers "$headers"
-        {shlex.join([str(INSTALL), str(source), *options])}"""
-    )
+@pytest.mark.slow
+def test_compiled_module_of_the_previous_version_does_not_shadow_new_source(machine, tmp_path):
+    """Only for 0.16.0: its installer has compiled the broker."""
 
+    def imported():
+        find = "import importlib.util; print(importlib.util.find_spec('mesh').origin)"
+        return Path(done(machine.shell(f'/opt/flockmq/bin/python -Ic "{find}"')).strip()).name
 
-@pytest.mark.long
-def test_source_becomes_machine_code_where_that_is_possible(machine, tmp_path):
-    plain, compiled = make_wheel(tmp_path, "1"), make_wheel(tmp_path, "2")
-    source = make_source(tmp_path / "source", plain, compiled)
-    told = done(install_source(machine, source, free_mb=849))
-    assert "installing plain Python: compiling needs 850 MB of free memory" in told
-    assert "flockmq 1 doctor" in told
-    assert GET_COMPILER not in machine.calls()
-
-    assert "flockmq 1 doctor" in done(install_source(machine, source, "--plain", free_mb=850))
-    assert GET_COMPILER not in machine.calls()
-
-    assert "flockmq 2 doctor" in done(install_source(machine, source, free_mb=850))
-    assert GET_COMPILER in machine.calls()
-
-    machine.fail(GET_COMPILER)
-    told = done(install_source(machine, source, free_mb=850))
-    assert "installing plain Python: apt-get cannot install a compiler" in told
-    assert "flockmq 1 doctor" in told
-
-    machine.fail()
-    compiled.unlink()
-    told = done(install_source(machine, source, free_mb=850))
-    assert "compiling failed; installing plain Python instead" in told
-    assert "flockmq 1 doctor" in told
+    done(machine.install(make_wheel(tmp_path, "1", modules=["mesh.py", "mesh.so"])))
+    machine.set_service("active")
+    broken = make_wheel(tmp_path, "2", refuses="run", modules=["mesh.py"])
+    assert "the previous one is running again" in failed(machine.install(broken))
+    assert imported() == "mesh.so"
+    done(machine.install(make_wheel(tmp_path, "3", modules=["mesh.py"])))
+    assert imported() == "mesh.py"
 
 
 @pytest.mark.slow_cases

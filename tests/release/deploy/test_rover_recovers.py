@@ -104,7 +104,7 @@ def test_new_flockmq_that_stops_the_rover_is_undone_and_folder_only_ignores_it(b
     source.write_text(f"{original}\nLocalAgents.heartbeat = lambda *_: None\n")
     try:
         board.shell(UPDATE)
-        assert "no heartbeats" in board.shell("sudo deploy/pi/install --plain", fails=True)
+        assert "no heartbeats" in board.shell("sudo deploy/pi/install", fails=True)
     finally:
         source.write_text(original)
     until_spraying(board)

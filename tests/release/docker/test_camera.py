@@ -33,7 +33,7 @@ def shell(tmp_path, monkeypatch):
     add_camera(folder)
     copy_clone(tmp_path)
     edit(folder / ".env", str(ROOT), str(tmp_path))
-    _, start, *_ = commands("docs/guide/swarm.md", "Run it in Compose")
+    _, start, *_ = commands("docs/features/swarm-in-compose.md", "Start it")
     try:
         run(start)
         yield run

@@ -106,23 +106,6 @@ def test_version_names_the_commit(fleet):
     )
 
 
-def test_default_image_is_not_compiled(fleet):
-    assert "run as machine code" not in fleet.run("docker compose exec j-1-1 flockmq doctor")
-
-
-@pytest.mark.long
-@pytest.mark.timeout(1_800)
-def test_machine_code_is_an_option(fleet, monkeypatch):
-    monkeypatch.setattr("tests.release.docker.fleet.COMMAND_S", 1_500)
-    try:
-        fleet.run("docker compose build --build-arg MACHINE_CODE=true")
-        fleet.run("docker compose up -d")
-        fleet.until_all_up()
-        assert "run as machine code" in fleet.run("docker compose exec j-1-1 flockmq doctor")
-    finally:
-        fleet.run("docker compose up -d --build")
-
-
 def test_clients_of_the_host_see_the_fleet_without_a_certificate(fleet):
     assert "flock/v1/city/status/j-2-1 " in fleet.run("mosquitto_sub -t '#' -v -C 100")
     first = "mosquitto_sub -v -t 'flock/v1/+/heartbeat/+'"

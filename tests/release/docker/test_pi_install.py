@@ -21,22 +21,16 @@ PROGRAM = "/opt/flockmq/bin/flockmq"
 STATE = "/var/lib/flockmq"
 DEADLINE_S = 120
 """Limit for the start of a device, which takes two seconds, and under qemu twenty."""
-MEMINFO = "MemAvailable: 400000 kB\n"
-"""The free memory that the container sees: too little to compile, which would take minutes."""
 TRACES = re.compile(r"/etc/\w+-|/tmp/.*|/var/(lib/(apt|dpkg)|cache|log)/.*|.*/EXTERNALLY-MANAGED")
 """What Debian's own commands leave: previous lists of users, logs, and files of packages that they upgrade."""
 
 
 class Container:
-    """A container with a checkout in /src.
+    """A container with a checkout in /src."""
 
-    Args:
-        meminfo: A file in place of /proc/meminfo.
-    """
-
-    def __init__(self, meminfo):
-        volumes = ["--volume", f"{ROOT}:/src:ro", "--volume", f"{meminfo}:/proc/meminfo:ro"]
-        command = ["docker", "run", "--detach", "--init", *volumes, IMAGE, "sleep", "infinity"]
+    def __init__(self):
+        volume = "--volume", f"{ROOT}:/src:ro"
+        command = ["docker", "run", "--detach", "--init", *volume, IMAGE, "sleep", "infinity"]
         self.name = _output(command).strip()
 
     def run(self, line, *options):
@@ -74,12 +68,11 @@ def _output(command):
 
 
 @pytest.fixture
-def container(tmp_path):
+def container():
     reason = why_docker_is_unusable()
     if reason is not None:
         pytest.skip(reason)
-    (tmp_path / "meminfo").write_text(MEMINFO)
-    container = Container(tmp_path / "meminfo")
+    container = Container()
     yield container
     _output(["docker", "rm", "--force", container.name])
 

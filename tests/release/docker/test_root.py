@@ -56,6 +56,12 @@ def test_five_rovers_start_and_run_their_model():
             results, lambda topics: len(topics) == 5, "the results of all rovers",
             lambda: compose("logs", "--tail", "20", **variables),
         )  # fmt: skip
+        until(
+            lambda: json.loads(compose("ps", "--all", "--format", "json", "simulator", **variables)),
+            lambda simulator: (simulator["State"], simulator["ExitCode"]) == ("exited", 0),
+            "the exit of the service `simulator`, which has no file to run",
+            lambda: compose("logs", "simulator", **variables),
+        )  # fmt: skip
     finally:
         compose("down", "--volumes", **variables)
     assert remains_of(project) == []

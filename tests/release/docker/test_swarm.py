@@ -1,4 +1,4 @@
-"""The Compose sections of docs/guide/swarm.md, with a copy of the clone, requirements, and real motors for boards.
+"""Follows docs/features/swarm-in-compose.md, with a copy of the clone, requirements, a simulator, and real motors.
 
 The test changes only the ports and the project's name, and ends the endless subscriptions. Where the reader waits or
 looks at a page, it waits for what the text promises.
@@ -21,9 +21,20 @@ from tests.support.program import output_of
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(900)]
 
-PAGE = "docs/guide/swarm.md"
+PAGE = "docs/features/swarm-in-compose.md"
 WEST, EAST = ("r1", "r2", "r3"), ("r4", "r5")
 BUILD_S = 600
+SIMULATOR = """
+import os, socket
+server = socket.create_server(("127.0.0.1", int(os.environ["FLOCKMQ_SIMULATOR_PORT"])))
+while True:
+    server.accept()[0].sendall(b"hello")
+"""
+GREETING = """
+import os, socket
+assert socket.create_connection(("127.0.0.1", int(os.environ["FLOCKMQ_SIMULATOR_PORT"]))).recv(5)
+"""
+"""With this in hardware.py, no agent starts without an answer of the simulator."""
 
 
 class Reader:
@@ -115,14 +126,16 @@ def reader(tmp_path, monkeypatch):
     for name in ("MQTT_PORTS", "PAGE_PORTS"):
         monkeypatch.setenv(name, "")  # the engine chooses free ports
 
-    (create,) = commands(PAGE, "Create it")
+    (create,) = commands("docs/guide/swarm.md", "Create it")
     output_of(*create.split()[1:], cwd=tmp_path)
-    enter, start, *_ = commands(PAGE, "Run it in Compose")
+    enter, start, *_ = commands(PAGE, "Start it")
     reader = Reader(tmp_path / enter.removeprefix("cd "), project)
     copy_clone(tmp_path)
     edit(reader.folder / ".env", str(ROOT), str(tmp_path))
     append(reader.folder / "requirements.txt", "pyserial==3.5")
     append(reader.folder / "hardware.py", "import serial")
+    append(reader.folder / "hardware.py", GREETING)
+    (reader.folder / "shared_simulator.py").write_text(SIMULATOR)
     add_real_hardware(reader.folder)
     append(reader.folder / "requirements-board.txt", "./only-on-boards.whl")
     reader.shell(start, timeout_s=BUILD_S)
@@ -146,7 +159,7 @@ def test_page_works_as_printed(reader):
     reader.until_drivers(WEST + EAST)
     reader.until_results("1", done=False)
     reader.until_at("r5", "local/flockmq/count/sightings", bool, "the agents count rocks")
-    for line in commands(PAGE, "Run it in Compose")[2:]:
+    for line in commands(PAGE, "Start it")[2:]:
         reader.type(line)
 
     split, *changes = commands(PAGE, "Split the network")
@@ -166,6 +179,12 @@ def test_page_works_as_printed(reader):
     reader.type_section("Roll out version 2")
     reader.until_results("2", done=False)
     assert "stopped: r1, r2, r3, r4, r5" in reader.shell("docker compose run --rm swarm stop")
+    reader.type("docker compose restart")
+    reader.typed.pop()
+    reader.until_drivers(WEST + EAST)
+    reader.until_at(
+        "r5", "local/flockmq/stop", lambda causes: "operator" in causes, "the stop holds"
+    )
     reader.shell("docker compose run --rm swarm go")
     reader.type_section("Lose an agent")
     reader.until_drivers(("r1", "r3", "r4", "r5"))
@@ -177,6 +196,4 @@ def test_page_works_as_printed(reader):
     reader.until_results("2", done=False)
     reader.type(remove)
     assert remains_of(reader.project) == []
-    # tests/project/docs/guide/test_swarm_folder.py runs the others.
-    before = [line for each in ("Create it", "Run it", "Test it") for line in commands(PAGE, each)]
-    assert before + reader.typed == commands(PAGE)
+    assert reader.typed == commands(PAGE)

@@ -1,6 +1,6 @@
 """`Resources`: the payload with a device's resource usage and the models that it serves to other devices."""
 
-from typing import Annotated, Final, Self
+from typing import Annotated, Final, Literal, Self
 
 import msgspec
 from msgspec import Meta
@@ -34,6 +34,8 @@ MODEL_NAME_CHARACTERS_MAX: Final = 64
 """Maximum length of a model's name, or of its file's. The names of Coral's detector files have about 50."""
 STOP_REASONS_MAX: Final = 8
 """Maximum reasons for which one robot may not move: twice the present number of causes."""
+GRANTS_MAX: Final = 64
+"""Maximum requests for a permit that one message grants, which take 1 kB. The others follow in the next message."""
 STOP_OFF: Final = "off"
 """`stop` of a rover that no operator has stopped."""
 STOP_ON: Final = "on"
@@ -167,4 +169,8 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     stop_reasons: Annotated[dict[Short, Text], Meta(max_length=STOP_REASONS_MAX)] = msgspec.field(
         default_factory=dict
     )
-    """Why the device's robot may not move, by cause; empty if it may, and up to release 0.15.0."""
+    """Why the device's robot may not move, by cause; empty if it may."""
+    permit_request: Id | Literal[""] = ""
+    """While the device asks for a permit: the random id of that request (`fleet/stop_signal/permit.py`)."""
+    grants: Annotated[tuple[Id, ...], Meta(max_length=GRANTS_MAX)] = ()
+    """The requests for a permit that the device grants."""

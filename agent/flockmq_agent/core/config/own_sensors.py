@@ -35,7 +35,7 @@ def sensors_of_model(config: Config) -> OwnSensors | None:
         if isinstance(frozen_ms := keys.get("frozen_ms"), int)
     }
     limits_ms |= {normal_text(name): ms for name, ms in config.model.sensor_age_max_ms.items()}
-    return sensors._replace(limits_ms=limits_ms)
+    return sensors._replace(limits_ms=limits_ms, model=config.model.name)
 
 
 def own_sensors(config: Config, age_max_ms: int) -> OwnSensors:

@@ -199,6 +199,8 @@ class Backend(Protocol):
     """Whether the model has one input and one output, both float32 for callers, and a fixed output size."""
     state: StateKind = StateKind.NONE
     """Whether the model has state. `invoke` and `run` begin from the initial state; only `step` continues."""
+    feeds_back: bool = False
+    """Whether that state is in outputs that return as inputs, so that `peek` can leave it as it is."""
 
     @property
     def input(self) -> TensorInfo:
@@ -232,6 +234,10 @@ class Backend(Protocol):
     def step(self, arrays: Sequence[Array]) -> list[Array]:
         """Run one inference like `run`, but from the state that the last inference has left."""
         return self.run(arrays)
+
+    def peek(self, arrays: Sequence[Array]) -> list[Array]:
+        """Run one inference like `step`, but keep the state from before it if the model `feeds_back`."""
+        return self.step(arrays)
 
     def ignore_wide_scales(self) -> None:
         """From now on, take and give the integers of tensors that are quantised with more than 8 bits."""

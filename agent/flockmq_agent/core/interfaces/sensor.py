@@ -109,6 +109,8 @@ class FloorDetection(NamedTuple):
     """Where else the object may be, if its box is ambiguous."""
     shift_m: tuple[float, float] | None = None
     """The offset of its places if an ambiguous age is true. The device sets it."""
+    is_cut_off: bool = False
+    """Whether it is a target whose foot is below a robot's camera, so that its distance is a guess."""
 
 
 class AmbiguousKey(NamedTuple):
@@ -159,6 +161,10 @@ class FloorScan(NamedTuple):
     listed is lost. None: whatever is not listed has gone."""
     ambiguous: tuple[AmbiguousKey, ...] = ()
     """The keys of a published scan that releases read differently. A sensor in Python has none."""
+    small_kinds: tuple[str, ...] = ()
+    """The classes of targets that are too small to be found in all of `covers`."""
+    small_covers: tuple[tuple[float, float], ...] | None = None
+    """The polygon within `covers` in which the scan would have found those; None if there is none."""
 
 
 class Observation(NamedTuple):

@@ -38,6 +38,8 @@ class LocalDevice:
         self.device = node.device
         self.blind_cameras: dict[str, str] = {}
         """The state of each blind camera of this device, such as `dark`, by its name and by that of its reading."""
+        self.start_id = ""
+        """The id of the device's present start, which its status publishes."""
 
     def publish(self, topic: str, message: Payload) -> bool:
         """Publish a message of the topic contract. Return whether the node accepted it."""

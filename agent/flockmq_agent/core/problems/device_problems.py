@@ -10,7 +10,15 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from flockmq_agent.contract.catch_up import CATCH_UP_S
-from flockmq_agent.contract.payloads.problem import CATCH_UP, PROBLEMS_SENT_MAX, Problem
+from flockmq_agent.contract.payloads.problem import (
+    BAD,
+    CATCH_UP,
+    MOTORS,
+    NO_PERMIT,
+    PROBLEMS_SENT_MAX,
+    UNCONFIRMED_STOP,
+    Problem,
+)
 from flockmq_agent.core.config.swarm_folder import config_files
 from flockmq_agent.core.problems.fleet_problems import fleet_problems
 from flockmq_agent.core.problems.lost_agent import LostAgentFolding
@@ -77,7 +85,7 @@ class DeviceProblems:
         self._last_neighbours = (neighbours or self._last_neighbours) - retired
         announced = {name for name, device in fields.known.items() if device.source == "mdns"}
         self._retired = ((self._retired | retired) & announced) - self._fleet
-        # Only for 0.15.0: its announcements name no fleet, so that only a handshake reveals another one.
+        # Another fleet may run any release. Those before 0.16.0 announce no fleet, so only a handshake reveals them.
         strangers = {name for name in announced if fields.dial_failures.get(name) in OF_OTHER_FLEET}
         fields = _without_devices(fields, self._retired | (strangers - self._fleet))
         own = own_problems(fields, states, was_linked=bool(self._last_neighbours))
@@ -87,11 +95,12 @@ class DeviceProblems:
         own = (finding for finding in own if finding.key not in explained_sensors)
         own_findings = *own, *overload_problems(fields, load, lags=lags), *of_parts
         named = [self._localise(finding) for finding in own_findings]
-        named = self._lost_agents.fold(named, fields.worker, now_ns / 1e9)
+        named = self._lost_agents.fold(_blame_inputs(named), fields.worker, now_ns / 1e9)
         self._own = frozenset((finding.kind, finding.device, finding.about) for finding in named)
         findings = blame_cpu([*fleet_problems(world, now_ns, without=world.device), *named])
         explained = [_blame_path(finding, fields.black_holes) for finding in findings]
-        self.now = self._list.update(explained, now_ns / 1e9)
+        problems = self._list.update(explained, now_ns / 1e9)
+        self.now = _robots_first(problems, lone_device="" if neighbours else world.device)
         return self.now
 
     def _localise(self, finding: ProblemFinding) -> ProblemFinding:
@@ -125,6 +134,30 @@ def _without_devices(report: DeviceReport, names: set[str]) -> DeviceReport:
             name: why for name, why in report.dial_failures.items() if name not in names
         },
     )
+
+
+def _blame_inputs(findings: list[ProblemFinding]) -> list[ProblemFinding]:
+    """List a model's lack of results at once if the motors have stopped on a fault, since it is the likely cause."""
+    if not any(finding.kind == MOTORS and finding.level == BAD for finding in findings):
+        return findings
+    return [
+        finding._replace(level=BAD, after_s=0.0)
+        if (finding.kind, finding.about) == ("model", "results")
+        else finding
+        for finding in findings
+    ]
+
+
+def _robots_first(problems: tuple[Problem, ...], lone_device: str) -> tuple[Problem, ...]:
+    """Put what lost devices mean for a robot before those devices: it may not have stopped, or cannot get a permit."""
+    if not problems or problems[0].kind not in {"alone", "device", "devices", "split"}:
+        return problems
+
+    def is_first(problem: Problem) -> bool:
+        subject = problem.kind, problem.about
+        return subject == UNCONFIRMED_STOP or (subject, problem.device) == (NO_PERMIT, lone_device)
+
+    return tuple(sorted(problems, key=is_first, reverse=True))
 
 
 def _blame_path(finding: ProblemFinding, black_holes: list[str]) -> ProblemFinding:

@@ -34,6 +34,8 @@ class Activity(msgspec.Struct, frozen=True):
     results_s: tuple[float, ...] = ()
     """The last two times at which the device's model had given new results, the earlier one first."""
     why_no_results: str = ""
+    is_withheld: bool = False
+    """Whether the rover has no permit. Its model's results then count although they are not published."""
 
     def living_agents(self) -> dict[str, LastHeartbeat]:
         """Return the heartbeats of the agents that are not lost."""

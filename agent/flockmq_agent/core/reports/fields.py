@@ -109,6 +109,8 @@ class WorkerStatus(msgspec.Struct, frozen=True):
     inferences: int = 0
     unchanged: int = 0
     """Results that were repeated without an inference, because the picture had not changed."""
+    withheld: int = 0
+    """Results that were not published, because the robot was stopped or waited for a `go`."""
     superseded: int = 0
     late: int = 0
     deadline_ms: int = 0

@@ -26,6 +26,7 @@ from secrets import randbelow
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.errors import NoDevice
+from flockmq_agent.contract.pending_change import PendingChange
 from flockmq_agent.core.signed_documents.resigning import sign_again
 from flockmq_agent.core.signed_documents.retained import retain
 from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, Signer
@@ -58,8 +59,14 @@ class BackboneSession:
     """An operator's session at the backbone. Create it with `open_backbone_session`."""
 
     def __init__(
-        self, client: Connection, retained: dict[str, bytes], signer: Signer, chosen: list[str]
+        self,
+        client: Connection,
+        retained: dict[str, bytes],
+        signer: Signer,
+        chosen: list[str],
+        change: PendingChange,
     ) -> None:
+        self._change = change
         self.client = client
         self.retained = retained
         """The broker's retained values at the start of the session."""
@@ -123,6 +130,7 @@ class BackboneSession:
             if not missing:
                 await save(self.client)
                 return
+            self._change.is_sent = True
             await retain(self.client, missing)
         raise NoDevice(
             f"the broker does not retain what an operator publishes on {missing[0][0]}; see its access rules"
@@ -154,6 +162,7 @@ async def open_backbone_session(
     Raises:
         IdentityUnusable: The identity is missing, is not an operator's, or is not currently valid.
         SecretUnusable: Other users of this machine may read the key.
+        OutcomeUnknown: The session has failed after it has sent documents.
         NoDevice: The broker does not answer, or knows no such site.
     """
     if access.identity is None:
@@ -163,19 +172,24 @@ async def open_backbone_session(
     read_operator(
         access.identity, wall_ms()
     )  # fail with a clear error; the broker would just disconnect
-    async with access.connect() as client:
-        retained = await retained_at_backbone(client, *_SESSION_FILTERS, *filters)
-        known_sites = _sites_in(retained)
-        chosen = sorted(known_sites) if "all" in sites else list(dict.fromkeys(sites))
-        unknown = [site for site in chosen if site not in known_sites]
-        if unknown or not chosen:
-            raise NoDevice(
-                f"the broker on {access} knows no site {', '.join(unknown) or 'at all'}; known sites: "
-                f"{', '.join(sorted(known_sites)) or 'none'}"
+    with PendingChange(f"the {kind.noun}", "check with `flockmq status --sites`") as change:
+        async with access.connect() as client:
+            retained = await retained_at_backbone(client, *_SESSION_FILTERS, *filters)
+            known_sites = _sites_in(retained)
+            chosen = sorted(known_sites) if "all" in sites else list(dict.fromkeys(sites))
+            unknown = [site for site in chosen if site not in known_sites]
+            if unknown or not chosen:
+                raise NoDevice(
+                    f"the broker on {access} knows no site {', '.join(unknown) or 'at all'}; known sites: "
+                    f"{', '.join(sorted(known_sites)) or 'none'}"
+                )
+            yield BackboneSession(
+                client,
+                retained,
+                Signer(access.identity, retained, at_backbone=True),
+                chosen,
+                change,
             )
-        yield BackboneSession(
-            client, retained, Signer(access.identity, retained, at_backbone=True), chosen
-        )
 
 
 def _sites_in(retained: Iterable[str]) -> set[str]:

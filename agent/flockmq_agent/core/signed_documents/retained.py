@@ -14,9 +14,10 @@ import msgspec
 
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.local_topics import STATUS_TOPIC
+from flockmq_agent.contract.pending_change import PendingChange
 from flockmq_agent.core.interfaces.commissioning import STOP_SETTING
 from flockmq_broker.api.runtime import time_limit
-from flockmq_broker.api.topics import is_of_other_site, parse
+from flockmq_broker.api.topics import classify, is_of_other_site, parse
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -133,26 +134,35 @@ async def publish_retained(
         Other values seen on the topic, just before or after.
 
     Raises:
-        NoDevice: The device refused the value.
+        OutcomeUnknown: The value was sent, but the device has not confirmed it.
+        NoDevice: The device cannot be reached, or has refused the value.
     """
+    values = [(topic, payload), *further]
     others: list[bytes] = []
     accepted = False
-    async with access.connect() as client:
-        await client.subscribe(topic)
-        await retain(client, [(topic, payload), *further])
-        try:
-            async with time_limit(WAIT_S) as limit:
-                async for message in client.messages:
-                    if message.payload != payload:
-                        others.append(message.payload)
-                    elif not watches:
-                        return others
-                    elif not accepted:
-                        accepted = True
-                        limit.reschedule(asyncio.get_running_loop().time() + CONFLICT_S)
-        except TimeoutError:
-            pass
-    if accepted:
+    command = "model status" if classify(topic).name == "model" else "setting show"
+    with PendingChange(
+        f"the {what}", f"check with `flockmq {command}`", parse(topic).get("site", "")
+    ) as change:
+        async with access.connect() as client:
+            await client.subscribe(topic)
+            change.is_sent = True
+            await retain(client, values)
+            with suppress(TimeoutError):
+                async with time_limit(WAIT_S) as limit:
+                    async for message in client.messages:
+                        if message.payload != payload:
+                            others.append(message.payload)
+                        elif not watches:
+                            return others
+                        elif not accepted:
+                            accepted = True
+                            limit.reschedule(asyncio.get_running_loop().time() + CONFLICT_S)
+        if accepted:
+            return others
+        # Silence is a refusal only if the device still answers, and lacks the value. It may have frozen instead.
+        fleet = await fetch_retained(access, [at for at, value in values if value == payload])
+    if payload in fleet.retained.values():
         return others
     hint = "" if access.identity else "a fleet with certificates needs an operator's --identity; "
     raise NoDevice(

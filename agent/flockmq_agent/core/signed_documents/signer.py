@@ -97,6 +97,7 @@ class Signer:
         self._at_backbone = at_backbone
         self._retained = retained
         self._trust = trust_of(identity, retained)
+        self._own: dict[str, Document | None] = {}
         self.key: ModelKey | None = None
         """The operator's key, once it has signed something."""
 
@@ -145,9 +146,18 @@ class Signer:
         document = self.read(topic, payload)
         return 0 if document is None else document.version.counter
 
+    def last_own(self, topic: str) -> Document | None:
+        """Return the operator's own last document.
+
+        It is read only once, so that a new document does not replace one that another command has published meanwhile.
+        """
+        if self.identity is not None and topic not in self._own:
+            self._own[topic] = last_published(self.identity, topic)
+        return self._own.get(topic)
+
     def missed(self, topic: str) -> Document | None:
         """Return the operator's own last document if its counter exceeds all those that the device knows."""
-        own = None if self.identity is None else last_published(self.identity, topic)
+        own = self.last_own(topic)
         if own is None or not _is_plausible(own.version.counter):
             return None
         return own if own.version.counter > self.highest_counter(topic) else None

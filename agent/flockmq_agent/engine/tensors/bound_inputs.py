@@ -72,6 +72,7 @@ class _BoundBackend(Backend):
         self.outputs = _without("output", backend.outputs, feedback.values())
         self.plain = False
         self.state = StateKind.KEPT if feedback else backend.state
+        self.feeds_back = bool(feedback)
         self._initial = {
             tensor.name: _filled(tensor, constants.get(tensor.name, 0))
             for tensor in inputs
@@ -90,6 +91,12 @@ class _BoundBackend(Backend):
 
     def step(self, arrays: Sequence[Array]) -> list[Array]:
         return self._feed_back(self._backend.step(self._all_inputs(arrays)))
+
+    def peek(self, arrays: Sequence[Array]) -> list[Array]:
+        before = dict(self._bound)
+        results = self.step(arrays)
+        self._bound = before
+        return results
 
     def _all_inputs(self, arrays: Sequence[Array]) -> list[Array]:
         unbound, bound = iter(arrays), self._bound

@@ -49,7 +49,7 @@ class SoftmaxBackend(Backend):
             raise ModelRejected(f"has no scores for a softmax in its output {position}")
         self._backend = backend
         self.inputs, self.plain, self.state = backend.inputs, backend.plain, backend.state
-        self.outputs = self._describe()
+        self.outputs, self.feeds_back = self._describe(), backend.feeds_back
 
     def tensor_names(self) -> list[tuple[str, str]]:
         """Return the (input, output) name pairs of the wrapped model."""
@@ -68,6 +68,10 @@ class SoftmaxBackend(Backend):
     def step(self, arrays: Sequence[Array]) -> list[Array]:
         """Run one inference from the state that the previous one left, and apply the softmax."""
         return self._converted(self._backend.step(arrays))
+
+    def peek(self, arrays: Sequence[Array]) -> list[Array]:
+        """Run one inference that leaves the state as it is, and apply the softmax."""
+        return self._converted(self._backend.peek(arrays))
 
     def _converted(self, results: list[Array]) -> list[Array]:
         self.outputs = self._describe()  # the first inference reveals open shapes

@@ -168,8 +168,8 @@ class ModelWorker:
                 backend = self._for_pixels(cast("Hashable", backend), request.tail)
             started_ns = time.perf_counter_ns()
             if request.value:
-                run = backend.step if request.verb is Verb.STEP else backend.run
-                header_size = self._run(run, request.value)
+                runs = {Verb.STEP: backend.step, Verb.PEEK: backend.peek}
+                header_size = self._run(runs.get(request.verb, backend.run), request.value)
             elif request.tail:
                 self._output[...] = backend.invoke(wire.as_pixels(self._input))
             else:

@@ -16,6 +16,7 @@ A reply repeats the number of its request. A worker handles one request at a tim
                                                     REFUSED      like FAILED, but the input is at fault
     BEGIN   like INVOKE with an array header, for the first input of a stream
     STEP    the same, from the state that the last BEGIN or STEP has left
+    PEEK    like STEP, but that state stays
 
 In the file of LOAD, the model may be followed by the arguments of `bind` as JSON.
 
@@ -72,6 +73,7 @@ class Verb(enum.IntEnum):
     FORK = 3
     BEGIN = 4
     STEP = 5
+    PEEK = 6
     READY = 16
     UNAVAILABLE = 17
     LOADED = 18

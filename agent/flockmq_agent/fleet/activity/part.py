@@ -14,7 +14,7 @@ import msgspec
 
 from flockmq_agent.contract.local_topics import OPERATOR_CAUSE, START_CAUSE
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import ReportEvent, StopEvent
+from flockmq_agent.core.parts.events import ReportEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.reports.activity import VARIABLE, Activity
 from flockmq_agent.operations.agents import LocalAgents
@@ -37,11 +37,12 @@ class ActivityPart(Part):
             f"flock/v1/{context.local_device.site}/inference/{context.local_device.device}/"
         )
         self._has_new_result = False
+        self._withheld = 0
         self._results_s: deque[float] = deque(maxlen=2)
         self._error = ""
 
     def listens(self) -> Listeners:
-        return {"inference": self._on_result, ReportEvent: self._write, StopEvent: self._on_stop}
+        return {"inference": self._on_result, ReportEvent: self._write}
 
     def problems(self) -> Iterator[ProblemFinding]:
         if self._error:
@@ -54,22 +55,20 @@ class ActivityPart(Part):
         if message.topic.startswith(self._own_results) and message.payload and not message.rebuild:
             self._has_new_result = True
 
-    def _on_stop(self, stop: StopEvent) -> None:
-        """Forget the results before an operator's stop, which an update could not repeat for the installer."""
-        if stop.cause == OPERATOR_CAUSE and stop.why:
-            self._has_new_result = False
-            self._results_s.clear()
-
     def _write(self, event: ReportEvent) -> None:
-        now_s = time.monotonic()
-        if self._has_new_result:
-            self._has_new_result = False
+        now_s, report = time.monotonic(), event.report
+        withheld = report["worker"]["withheld"] if report.get("follows") else 0
+        if self._has_new_result or withheld > self._withheld:
             self._results_s.append(now_s)
+        self._has_new_result, self._withheld = False, withheld
         activity = Activity(
             now_s,
             self._agents.last_heartbeats(),
             tuple(self._results_s),
-            _why_no_results(event.report),
+            _why_no_results(report),
+            is_withheld=not {OPERATOR_CAUSE, START_CAUSE}.isdisjoint(
+                report.get("stop_reasons", ())
+            ),
         )
         temporary = self._path.with_suffix(".next")
         try:
@@ -89,7 +88,5 @@ def _why_no_results(report: Mapping[str, Any]) -> str:
         return "the configuration has no [model]"
     if name not in report["models"]:
         return f"no version of {name} is published"
-    if why := report.get("stop_reasons", {}).get(START_CAUSE):
-        return f"{why}; switch on another device of its fleet"
     worker = report["worker"]
     return str(worker["problem"] or report["models"][name]["reason"] or worker["last_failure"])

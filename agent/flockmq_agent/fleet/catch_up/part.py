@@ -73,8 +73,8 @@ class CatchUpPart(Part, CatchesUp):
         """Whether the device has never caught up. Only rules ask, so other devices do not store it."""
 
     def has_fleet(self) -> bool:
-        devices = self._world.snapshot().status
-        return self._has_addresses or any(name != self._world.device for name in devices)
+        members = self._world.snapshot().members
+        return self._has_addresses or any(name != self._world.device for name in members)
 
     def may_have_fleet(self) -> bool:
         """Return whether other devices are known to exist, or mDNS may be about to bring a link."""

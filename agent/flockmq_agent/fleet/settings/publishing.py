@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from flockmq_agent.contract.errors import NoDevice, SettingError
-from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
+from flockmq_agent.contract.local_topics import SETTINGS_TOPIC, START_TOPIC
+from flockmq_agent.contract.messages import PayloadInvalid, Status, decode
+from flockmq_agent.contract.pending_change import OutcomeUnknown
 from flockmq_agent.core.interfaces.commissioning import (
     STOP_SETTING,
     is_hall,
@@ -20,7 +22,7 @@ from flockmq_agent.core.interfaces.commissioning import (
 )
 from flockmq_agent.core.signed_documents.backbone import open_backbone_session
 from flockmq_agent.core.signed_documents.kinds import SETTING, key_of
-from flockmq_agent.core.signed_documents.own_documents import last_published, remember_setting
+from flockmq_agent.core.signed_documents.own_documents import remember_setting
 from flockmq_agent.core.signed_documents.resigning import sign_again
 from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
 from flockmq_agent.core.signed_documents.selection import read_document
@@ -28,6 +30,7 @@ from flockmq_agent.core.signed_documents.signer import SIGNER_TOPICS, Signer
 from flockmq_agent.fleet.settings.hall_checks import checked_hall
 from flockmq_agent.fleet.settings.report import KnownSetting
 from flockmq_agent.fleet.settings.setting import (
+    PRESENT_MAX,
     SETTINGS_MAX,
     WHEN_FULL,
     Setting,
@@ -35,7 +38,14 @@ from flockmq_agent.fleet.settings.setting import (
     encode_value,
     read_setting,
 )
-from flockmq_agent.fleet.settings.stop_set import order_filter, order_topic, read_order, seen_with
+from flockmq_agent.fleet.settings.stop_set import (
+    StopSet,
+    means_stop,
+    order_filter,
+    order_topic,
+    read_order,
+    seen_with,
+)
 from flockmq_broker.api.runtime import time_limit, wall_ms
 from flockmq_broker.api.security import ManifestSignatureError
 from flockmq_broker.api.topics import classify, parse, setting_topic, topic_matcher
@@ -44,6 +54,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from flockmq_agent.core.signed_documents.access import FleetAccess
+    from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+    from flockmq_agent.fleet.settings.stop_set import Order
 
 DEVICES: Final = "flock/v1/+/status/+"
 ANSWER_S: Final = 3.0
@@ -91,24 +103,50 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
     Raises:
         SettingError: The name or value is invalid, another operator has changed the setting, or the site has too
             many settings.
+        OutcomeUnknown: The setting was sent, but the device has not confirmed it.
         NoDevice: No device answers, or the device refuses the setting.
         FlockmqError: The identity cannot be used.
     """
     value = _checked(change)
-    fleet = await fetch_retained(access, [*SIGNER_TOPICS, DEVICES, order_filter()])
+    fleet, signer = await _read_fleet(access)
+    return await _publish(access, fleet, signer, change, value)
+
+
+async def publish_go_unless_stopped(access: FleetAccess) -> bool:
+    """Publish a `go` if no stop of the site is in force, and return whether it was published.
+
+    A stop that is sent meanwhile stays in force, since the `go` has not seen it. See `publish_setting` for the errors.
+    """
+    fleet, signer = await _read_fleet(access)
+    stops = StopSet()
+    topic = setting_topic(site=fleet.site, name=STOP_SETTING)
+    for order in _known_orders(signer, topic, fleet.retained):
+        stops.add(order)
+    if not stops.is_stopped:
+        await _publish(access, fleet, signer, SettingChange(STOP_SETTING, "null"), b"null")
+    return not stops.is_stopped
+
+
+async def _read_fleet(access: FleetAccess) -> tuple[FleetSnapshot, Signer]:
+    fleet = await fetch_retained(access, [*SIGNER_TOPICS, DEVICES, order_filter(), START_TOPIC])
     if SETTINGS_TOPIC not in fleet.retained:
         raise NoDevice(f"{fleet.device} on {access} lists no settings; connect to another device")
+    return fleet, await asyncio.to_thread(Signer, access.identity, fleet.of_all_sites)
+
+
+async def _publish(
+    access: FleetAccess, fleet: FleetSnapshot, signer: Signer, change: SettingChange, value: bytes
+) -> SettingResult:
     topic = setting_topic(site=fleet.site, name=change.name, device=change.device)
     unconfirmed = _unconfirmed_at_device(topic, fleet.retained[SETTINGS_TOPIC])
     if unconfirmed is None:  # saved work may have outlasted its device
         _check_device(change, fleet.site, fleet.retained)
     _check_capacity([topic], fleet.retained)
-    signer = await asyncio.to_thread(Signer, access.identity, fleet.of_all_sites)
     if unconfirmed is None or change.after != unconfirmed.counter:
         signer.check_after(topic, change.after)
     counter = await asyncio.to_thread(signer.next_counter, topic)
     if (change.name, value) == (STOP_SETTING, b"true"):
-        # Only for 0.15.0: it obeys the highest counter, and `go` adds only 1 to that of the last stop that it knows.
+        # The setting's topic then retains this stop, and not a concurrent `go`, which adds only 1 to its counter.
         counter = max(counter, wall_ms())
     payload = await asyncio.to_thread(
         _sign, signer, topic, change, value, counter, unconfirmed, fleet.retained
@@ -116,9 +154,13 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
     further = await sign_again(signer, [topic])
     if is_order := key_of(topic) == STOP_SETTING:
         further.insert(0, (order_topic(fleet.site, read_order(fleet.site, payload).id), payload))
-    others = await publish_retained(
-        access, topic, payload, "setting", further, watches=not is_order
-    )
+    try:
+        others = await publish_retained(
+            access, topic, payload, "setting", further, watches=not is_order
+        )
+    except OutcomeUnknown:  # devices may have it, so the operator's next change must follow it
+        await asyncio.to_thread(remember_setting, access.identity, topic, payload)
+        raise
     await asyncio.to_thread(remember_setting, access.identity, topic, payload)
     if not is_order:  # concurrent orders all count
         signer.check_conflicts(topic, payload, others)
@@ -133,7 +175,7 @@ async def publish_setting_to_sites(
     Raises:
         SettingError: The name or value is invalid, another operator has changed the setting, or a site has too many
             settings.
-        NoDevice: The broker does not answer, or knows no such site.
+        NoDevice: The broker does not answer, or knows no such site; or a site that must list its devices is silent.
         FlockmqError: The identity cannot be used.
     """
     value = _checked(change)
@@ -142,10 +184,13 @@ async def publish_setting_to_sites(
             setting_topic(site=site, name=change.name, device=change.device)
             for site in session.chosen
         ]
+        statuses: dict[str, bytes] = {}
         for site, topic in zip(session.chosen, topics, strict=True):
             if change.device:
                 _check_device(change, site, await _ask_for_devices(access, site))
             session.signer.check_after(topic, change.after)
+            if _is_go(topic, value):
+                statuses |= await _ask_for_devices(access, site)
         _check_capacity(topics, session.retained)
         counter = session.next_counter(topics)
         signed = {
@@ -157,7 +202,7 @@ async def publish_setting_to_sites(
                 value,
                 counter,
                 _unconfirmed_at_backbone(topic, session.signer, session.retained),
-                session.retained,
+                {**session.retained, **statuses},
             )
             for topic in topics
         }
@@ -249,18 +294,36 @@ async def _ask_for_devices(access: FleetAccess, site: str) -> dict[str, bytes]:
     return statuses
 
 
-def _seen_orders(signer: Signer, topic: str, retained: Mapping[str, bytes]) -> tuple[str, ...]:
-    """Return the ids of the stops and `go`s that the device has, and of those that the operator has sent anywhere."""
+def _known_orders(signer: Signer, topic: str, retained: Mapping[str, bytes]) -> list[Order]:
+    """Return the stops and `go`s that the device has, and of those that the operator has sent anywhere."""
     site = parse(topic)["site"]
     is_order = topic_matcher(order_filter(site))
     payloads = [payload for at, payload in retained.items() if at == topic or is_order(at)]
-    if signer.identity is not None and (own := last_published(signer.identity, topic)):
+    if own := signer.last_own(topic):
         payloads.append(own.payload)
     orders = []
     for payload in payloads:
         with contextlib.suppress(ManifestSignatureError, SettingError):
             orders.append(read_order(site, payload))
-    return seen_with(orders)
+    return orders
+
+
+def _is_go(topic: str, value: bytes) -> bool:
+    return key_of(topic) == STOP_SETTING and not means_stop(json.loads(value))
+
+
+def _starts(site: str, retained: Mapping[str, bytes]) -> tuple[tuple[str, ...], str]:
+    """Return `present` and `sent_at` for a `go`."""
+    sent_at = json.loads(retained.get(START_TOPIC, b"{}")).get("start", "")
+    starts = {sent_at}
+    for topic, payload in retained.items():
+        if classify(topic).name == "status" and parse(topic)["site"] == site:
+            with contextlib.suppress(PayloadInvalid):
+                if isinstance(status := decode("status", payload), Status) and status.state == "up":
+                    starts.add(status.start)
+    if len(starts) > PRESENT_MAX:
+        raise SettingError(f"a `go` can list only {PRESENT_MAX:,} devices; divide site {site}")
+    return tuple(sorted(filter(None, starts))), sent_at
 
 
 def _sign(
@@ -290,8 +353,10 @@ def _sign(
             with contextlib.suppress(SettingError):  # devices have ignored it, too
                 current = read_setting(document.data).read()
         value = encode_value(change.revise(current))
-    seen = _seen_orders(signer, topic, retained) if key_of(topic) == STOP_SETTING else ()
+    is_order = key_of(topic) == STOP_SETTING
+    seen = seen_with(_known_orders(signer, topic, retained)) if is_order else ()
+    starts = _starts(site, retained) if _is_go(topic, value) else ((), "")
     setting = Setting(
-        site, change.name, counter, now_ms, msgspec.Raw(value), replaces, change.device, seen
-    )
+        site, change.name, counter, now_ms, msgspec.Raw(value), replaces, change.device, seen, *starts
+    )  # fmt: skip
     return signer.sign(topic, msgspec.json.encode(setting), now_ms)

@@ -37,6 +37,8 @@ has room for over 2,000 shelves with their heights."""
 SEEN_MAX: Final = 200
 """Maximum earlier orders that a stop or `go` lists, which take 4 kB. A stopped rover that misses more of them stops the
 site again when it returns."""
+PRESENT_MAX: Final = 2_000
+"""Maximum devices that a `go` lists, which take 30 kB. That is ten times the largest site that has been simulated."""
 SHOWN_CHARACTERS: Final = 100
 """Maximum length of a value as shown in lists and in the history."""
 _COMMA: Final = re.compile(r"[+-]?\d+(?:[, '_]\d+)+")
@@ -60,6 +62,11 @@ class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
     """The single device that the setting applies to; empty for all devices."""
     seen: Annotated[tuple[Id, ...], Meta(max_length=SEEN_MAX)] = ()
     """Only for the swarm's stop: see `stop_set.py`."""
+    present: Annotated[tuple[Id, ...], Meta(max_length=PRESENT_MAX)] = ()
+    """Only for a `go`: the `start` of each device that was up when it was sent."""
+    sent_at: Id | Literal[""] = ""
+    """Only for a `go`: the `start` of the device at which it was sent, which gets the permit. It is empty if there is
+    no such device, as at the backbone. Then all devices in `present` get it."""
 
     @property
     def key(self) -> str:

@@ -40,12 +40,15 @@ class Order(NamedTuple):
     operator: str = ""
     """Empty unless its signature has been verified."""
     payload: bytes = b""
+    present: tuple[str, ...] = ()
+    sent_at: str = ""
+    """See the fields of `Setting` with these names."""
 
     def supersedes(self, other: Order) -> bool:
         """Return whether this order's sender knew of the other order."""
         if other.id == self.replaces or other.id in self.seen:
             return True
-        # Only for 0.15.0: its commands list nothing, but each operator's counters rise.
+        # Stored orders from before 0.16.0 list nothing, but each operator's counters rise.
         is_same_operator = bool(self.operator) and self.operator == other.operator
         return not self.seen and is_same_operator and other.counter < self.counter
 
@@ -73,6 +76,8 @@ def read_order(site: str, payload: bytes) -> Order:
         setting.replaces[:ID_CHARACTERS],
         setting.counter,
         payload=payload,
+        present=setting.present,
+        sent_at=setting.sent_at,
     )
 
 

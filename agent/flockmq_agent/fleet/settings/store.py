@@ -66,6 +66,9 @@ if TYPE_CHECKING:
 
 logger = get_logger(__name__)
 
+_ORDERS: Final = {"true": "stopped the swarm", "null": "sent a `go`"}
+"""What `swarm stop` and `swarm go` are called in the events, by the value that they set."""
+
 WAITING_MAX: Final = 256
 """Maximum number of messages queued behind disk writes. Beyond it the oldest are skipped, and their topics are read
 again later."""
@@ -385,7 +388,10 @@ class SettingStore:
         self._changed.add(_name_of(key))
         self._expose_changes()
         who = document.version.operator or "a program"
-        self._note(f"{who} set {format_key(key)} to {new.setting.shown}")
+        what = f"set {format_key(key)} to {new.setting.shown}"
+        if key == STOP_SETTING:
+            what = _ORDERS.get(new.setting.shown, what)
+        self._note(f"{who} {what}")
         await self._store(key, document)
 
     async def _apply_signature(self, key: str, document: Document) -> None:

@@ -1,1 +1,1 @@
-"""The signal that tells the agents of a device that its robot must stand."""
+"""The permit to move, and the signal that tells the agents of a device that its robot must stop."""

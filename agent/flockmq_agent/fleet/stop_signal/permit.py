@@ -1,24 +1,28 @@
 """Decides whether a robot may move. It does no I/O.
 
-A robot has a *permit* while all of these hold. Not knowing means no permit.
+A *permit* comes only from a `go`, which gives it to the device at which it is sent. Any other device *requests* it with
+a random id, and a device that holds a permit *grants* the request by repeating that id. So a grant proves that a permit
+existed after the request, and no old message can start a robot. Both devices take part only while they have caught up
+with all their neighbours, since a stop may still be on its way over any link.
 
-- It knows that no operator has stopped it. After its start, it knows that once it has caught up with a neighbour, or
-  from a `go` at the robot itself. It keeps that knowledge until the next stop, even if it loses its neighbours.
+A stop of the site, a restart and a long freeze end a permit. Losing all neighbours does not. A robot may move while it
+has a permit, and all of these hold:
+
+- It is not a new board: a `go` has been sent while it was present.
+- No operator has stopped it alone.
 - Its model has fresh inputs from the robot's own sensors.
 - Its joystick, if it has one, has handed over. The agent enforces that, since it owns the joystick.
 
-A stop applies as soon as it arrives. But a returning device may get an outdated `go` ahead of the next stop. So a `go`
-from elsewhere counts only once the device has caught up over the links that may have brought it.
+None of these keeps a device from granting requests. `drive_alone` lets a robot move after a start without a permit, so
+that robot has none to grant.
 
 The status, the dashboard and the agent's log all show the reasons that this module gives.
 """
 
 from __future__ import annotations
 
-import math
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.contract.catch_up import ALONE, CAUGHT_UP
 from flockmq_agent.contract.local_topics import (
     JOYSTICK_CAUSE,
     MODEL_CAUSE,
@@ -27,94 +31,126 @@ from flockmq_agent.contract.local_topics import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Collection
 
 STOPPED: Final = "an operator has stopped the swarm"
-UNINFORMED: Final = "it does not know yet whether the swarm is stopped"
+STOPPED_ALONE: Final = "an operator has stopped this robot alone"
+LIFTED: Final = "its stop is lifted, but it has had no permit since"
+NEW_BOARD: Final = "it is new, and no `go` has been sent with it present"
+STARTED: Final = "it has had no `go` since it started"
+THAWED: Final = "it has had no `go` since its device was frozen"
 AWAITS_JOYSTICK: Final = "the model does not drive until the joystick hands over"
-RELAY_S: Final = 3.0
-"""How long a `go` waits if it comes through a neighbour, from a device that has only just become reachable. That
-neighbour may still be catching up. An estimate: 400 kB of waiting messages take that long at 1 Mbit/s."""
 
 
 class Permit:
-    """What one device knows about its robot's right to move.
+    """What one device knows about the right to move.
 
     Args:
-        operators: The first value of that attribute.
-        drives_alone: Whether the robot may move after a start in which it has found no neighbour.
+        new_id: Returns a random id.
+        is_new: The first value of that attribute.
+        was_stopped: The first value of that attribute.
 
     Attributes:
-        operators: STOPPED, UNINFORMED, or empty if the operators let the robot move.
+        start: The id of the device's present start, by which a `go` lists it.
+        is_held: Whether the device has a permit.
+        request: The id of the device's open request; empty if it has none.
+        is_new: Whether no `go` has listed this board yet.
+        was_stopped: Whether the device has had a stop, and no permit since. Unlike a wait after a start, this blocks
+            the joystick and `drive_alone`, since the `go` that has lifted the stop may be outdated.
         sensors: Why the model lacks a fresh input; empty if it has them all.
         awaits_joystick: Whether the agent has reported that its joystick has not handed over.
     """
 
-    def __init__(self, operators: str = UNINFORMED, *, drives_alone: bool = False) -> None:
-        self.operators = operators
+    def __init__(
+        self, new_id: Callable[[], str], *, is_new: bool = False, was_stopped: bool = False
+    ) -> None:
+        self._new_id = new_id
+        self.start = new_id()
+        self.is_held = False
+        self.request = ""
+        self.is_new, self.was_stopped = is_new, was_stopped
         self.sensors = ""
         self.awaits_joystick = False
-        self._drives_alone = drives_alone
-        self._has_stop = False
-        self._witnesses: set[str] = set()
-        """The neighbours that may have a stop which follows the last `go`."""
-        self._go_counts_s = math.inf
-        """When that `go` counts without a witness."""
+        self._has_site_stop = self._has_own_stop = self._is_caught_up = False
+        self._is_listed = False
+        """Whether a `go` for all the devices that it lists is waiting until this one has caught up."""
+        self._drives_alone = False
+        self._why_none = STARTED
+
+    def follow_stops(self, *, of_site: bool, own: bool) -> None:
+        """Note whether a stop of the site is in force, and one of this device alone."""
+        if (of_site, own) != (self._has_site_stop, self._has_own_stop):
+            self.request = ""
+        self._has_site_stop, self._has_own_stop = of_site, own
+        self.was_stopped |= of_site or own
+        if of_site:
+            self.is_held = self._is_listed = self._drives_alone = False
+
+    def on_go(self, present: Collection[str], sent_at: str) -> None:
+        """Note a new `go`, after `follow_stops`. The arguments are the fields of its `Setting`."""
+        if self.start not in present:
+            return
+        self.is_new = False
+        if not self._has_site_stop:
+            self._is_listed |= not sent_at
+            if sent_at == self.start:
+                self._take()
+
+    def on_own_stop_lifted_here(self) -> None:
+        """Note that an operator at this very device has lifted the stop that was for it alone."""
+        if self.is_held:
+            self._take()
+
+    def on_grant(self, request: str) -> None:
+        """Note that a device with a permit has granted a request, which may be another device's or an earlier one."""
+        if request and request == self.request:
+            self._take()
+
+    def on_freeze(self) -> None:
+        """Begin again as after a start, since the device may have missed a stop."""
+        self.start, self.request, self._why_none = self._new_id(), "", THAWED
+        self.is_held = self._is_listed = self._drives_alone = False
+
+    def drive_alone(self) -> None:
+        """Let the robot move without a permit, unless it is new or has had a stop."""
+        self._drives_alone = not self.was_stopped
+
+    def follow_links(self, *, is_caught_up: bool) -> None:
+        """Note whether the device has caught up with all its present neighbours, and open or withdraw its request."""
+        self._is_caught_up = is_caught_up
+        if is_caught_up and self._is_listed:
+            self._take()
+        self.request = (self.request or self._new_id()) if is_caught_up and self.is_waiting else ""
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the device has no stop, but cannot rely on that yet. Only then does `review` change anything."""
-        return bool(self.operators) and not self._has_stop
+        """Whether a grant would change anything."""
+        ends_own_stop = self.was_stopped and not self._has_own_stop
+        return not self._has_site_stop and (not self.is_held or ends_own_stop)
 
-    def follow_stops(self, *, is_stopped: bool) -> None:
-        """Note whether the device has a stop in force."""
-        self._has_stop = is_stopped
-        if is_stopped:
-            self.operators = STOPPED
-
-    def on_own_go(self) -> None:
-        """Note a `go` that an operator has sent at this device."""
-        if self.is_waiting:
-            self.operators = ""
-
-    def on_go(self, links: Mapping[str, bool], reachable_s: float) -> None:
-        """Note a `go` from another device.
-
-        Args:
-            links: By neighbour: whether this device has caught up with it.
-            reachable_s: Since when that device has been reachable; minus infinity if it is a neighbour.
-        """
-        self._witnesses = {name for name, has_caught_up in links.items() if not has_caught_up}
-        self._go_counts_s = math.inf if self._witnesses else reachable_s + RELAY_S
-
-    def on_link(self, neighbour: str) -> None:
-        """Note that a link has come up."""
-        self._witnesses.add(neighbour)
-
-    def review(
-        self, catch_up: str, links: Mapping[str, bool], now_s: float, *, has_fleet: bool
-    ) -> None:
-        """End the wait if the device now knows enough. `links` is as for `on_go`."""
-        if not self.is_waiting:
-            return
-        is_starting = self.operators == UNINFORMED
-        if catch_up == ALONE:
-            knows = not has_fleet or (is_starting and self._drives_alone)
-        else:
-            witnesses = [links[name] for name in self._witnesses if name in links]
-            go_counts = all(witnesses) if witnesses else now_s >= self._go_counts_s
-            knows = catch_up == CAUGHT_UP and (is_starting or go_counts)
-        if knows:
-            self.operators = ""
+    @property
+    def may_grant(self) -> bool:
+        """Whether the device may grant the requests of others."""
+        return self.is_held and self._is_caught_up
 
     @property
     def signal(self) -> dict[str, str]:
         """The reasons for which the device stops the robot, by cause."""
-        cause = OPERATOR_CAUSE if self.operators == STOPPED else START_CAUSE
-        reasons = {cause: self.operators, MODEL_CAUSE: self.sensors}
-        return {cause: why for cause, why in reasons.items() if why}
+        signal = {}
+        if self.was_stopped:
+            other = STOPPED_ALONE if self._has_own_stop else LIFTED
+            signal[OPERATOR_CAUSE] = STOPPED if self._has_site_stop else other
+        elif self.is_new:
+            signal[START_CAUSE] = NEW_BOARD
+        elif not (self.is_held or self._drives_alone):
+            signal[START_CAUSE] = self._why_none
+        return signal | ({MODEL_CAUSE: self.sensors} if self.sensors else {})
 
     @property
     def reasons(self) -> dict[str, str]:
-        """All reasons for which the robot has no permit, by cause. It may move if there are none."""
+        """All reasons for which the robot may not move, by cause."""
         return self.signal | ({JOYSTICK_CAUSE: AWAITS_JOYSTICK} if self.awaits_joystick else {})
+
+    def _take(self) -> None:
+        self.is_held, self._is_listed, self.request = True, False, ""
+        self.was_stopped = self._has_own_stop

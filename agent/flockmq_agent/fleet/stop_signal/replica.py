@@ -1,4 +1,4 @@
-"""A robot's replica of the site's stops: it verifies orders, stores them, and keeps them retained in the mesh.
+"""A device's replica of the site's stops: it verifies orders, stores them, and keeps them retained in the mesh.
 
 A stop counts if any operator of the fleet has signed it, even with a replaced key or a revoked certificate. A `go`
 counts only if its key is valid when it arrives.
@@ -42,7 +42,7 @@ class StopReplica:
 
     Args:
         local_device: This device.
-        settings: Has the setting's stored value, which may be from before the device was a robot or kept a set.
+        settings: Has the setting's stored value, which may be from before the device kept a set.
         trust: Verifies signatures; None if there are no identities.
     """
 
@@ -53,20 +53,23 @@ class StopReplica:
         self._settings, self._trust = settings, trust
         self._site, self._set = local_device.site, StopSet()
         self._topic = setting_topic(site=self._site, name=STOP_SETTING)
-        self._own_topic = setting_topic(
+        self.own_topic = setting_topic(
             site=self._site, name=STOP_SETTING, device=local_device.device
         )
 
     @property
-    def is_stopped(self) -> bool:
-        """Whether the site is stopped, or the setting stops this device alone. No value exempts a device."""
-        if self._set.is_stopped:
-            return True
-        accepted = self._settings.payload_of(f"{self._local_device.device}/{STOP_SETTING}")
-        return _is_stop(accepted) or _is_stop(self._node.retained_value(self._own_topic))
+    def is_site_stopped(self) -> bool:
+        """Whether a stop of the whole site is in force."""
+        return self._set.is_stopped
 
-    def load(self) -> None:
-        """Take the stored orders, and those that the mesh retains."""
+    @property
+    def is_stopped_alone(self) -> bool:
+        """Whether the setting's value for this device stops it. No such value exempts it from a stop of the site."""
+        accepted = self._settings.payload_of(f"{self._local_device.device}/{STOP_SETTING}")
+        return _is_stop(accepted) or _is_stop(self._node.retained_value(self.own_topic))
+
+    def load(self) -> list[Order]:
+        """Take the stored orders and those that the mesh retains, and return those that matter."""
         for payload in self._node.stored_values.restored(_STORED).values():
             with suppress(SettingError, ManifestSignatureError):  # the site may have changed
                 self._set.add(self._with_operator(read_order(self._site, payload)))
@@ -74,6 +77,7 @@ class StopReplica:
         for topic_filter in self._topic, order_filter(self._site):
             for _, payload, _ in self._node.retained.entries(topic_filter):
                 self.take(payload)
+        return [*self._set.orders.values()]
 
     def take(self, payload: bytes, *, was_accepted: bool = False) -> Order | None:
         """Add a published order, and return it if it is valid and matters. An accepted stop needs no signature."""

@@ -41,6 +41,8 @@ class Presence:
         device: The device's id.
         incarnation: Returns this start's incarnation, which the mesh may raise after a disk was lost.
         advance_incarnation: Makes the mesh continue with an incarnation above the given one.
+        start_id: Returns the present value of `Status.start`.
+        is_robot: The value of `Status.robot`.
     """
 
     def __init__(
@@ -48,10 +50,14 @@ class Presence:
         device: str,
         incarnation: Callable[[], int],
         advance_incarnation: Callable[[int], None],
+        start_id: Callable[[], str] = str,
+        *,
+        is_robot: bool | None = None,
     ) -> None:
-        self._device = device
+        self._device, self._is_robot = device, is_robot
         self._incarnation = incarnation
         self._advance_incarnation = advance_incarnation
+        self._start_id = start_id
         self._refutation = 0
         self._declared_lost: dict[str, tuple[tuple[int, int], int]] = {}
         """By device: the (incarnation, refutation) with which it was declared lost, and when."""
@@ -66,6 +72,8 @@ class Presence:
             refutation=self._refutation,
             at_ms=at_ms,
             by=self._device,
+            start=self._start_id() if state == "up" else "",
+            robot=self._is_robot,
         )
 
     def refute(self, stored_status: Status | None, at_ms: int) -> Status | None:
@@ -86,7 +94,7 @@ class Presence:
             self._advance_incarnation(stored_status.incarnation)
             mine = self._incarnation()
         if stored_status is not None and stored_status.incarnation == mine:
-            if stored_status.state == "up":
+            if (stored_status.state, stored_status.start) == ("up", self._start_id()):
                 return None
             self._refutation = max(self._refutation, stored_status.refutation) + 1
         return self.own_status("up", at_ms)
@@ -117,6 +125,7 @@ class Presence:
                         refutation=status.refutation,
                         at_ms=at_ms,
                         by=self._device,
+                        robot=status.robot,
                     ),
                 )
             )

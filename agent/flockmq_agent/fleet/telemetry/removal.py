@@ -9,13 +9,22 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any
 
-from flockmq_agent.contract.messages import CLASSES, DEVICE_OWNED_CLASSES
+import msgspec
+
+from flockmq_agent.contract.messages import (
+    CLASSES,
+    DEVICE_OWNED_CLASSES,
+    PayloadInvalid,
+    Status,
+    decode,
+)
 from flockmq_agent.core.optional_names.home_assistant import home_assistant_topics
+from flockmq_agent.fleet.telemetry.presence import REFUTATION_MAX
 from flockmq_broker.api.runtime import get_logger
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Container, Iterable, Iterator, Mapping
 
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.snapshot import Snapshot
@@ -24,48 +33,73 @@ logger = get_logger(__name__)
 
 
 def remove_device(
-    local_device: LocalDevice, world: Snapshot, name: bytes, *, secured: bool
+    local_device: LocalDevice, world: Snapshot, name: bytes, *, revoked: Container[str] | None
 ) -> dict[str, Any]:
-    """Delete the retained topics about a removed device, and return a summary.
+    """End a device's membership, delete the retained topics about it, and return a summary.
 
-    If the device is still alive, only its link topics are deleted, because these are the only ones that it would
-    republish. An alert that it has raised about another device stays if a live device has the rule, and can end it.
+    Nothing changes if the device is still alive, or if it is a member whose certificate is still valid. An alert that
+    it has raised about another device stays if a live device has the rule, and can end it.
 
     Args:
         local_device: This device.
         world: This device's snapshot of the world.
         name: The id of the device to remove, from REMOVE_TOPIC.
-        secured: Whether the fleet has identities. If so, the device's status and model status cannot be deleted on its
-            behalf.
+        revoked: The revoked devices; None if the fleet has no identities. With identities, a device's own topics cannot
+            be deleted on its behalf, so its status is marked as removed instead.
     """
     device, site = name.decode(errors="replace"), local_device.site
-    alive = device in {*world.alive(time.monotonic_ns()), local_device.device}
+    alive = {*world.alive(time.monotonic_ns()), local_device.device}
+    summary = {"device": device, "topics": 0, "alive": device in alive}
+    if device in alive or not topic_names.is_id(device):
+        return summary
+    if revoked is not None and device in world.members:
+        if device not in revoked:
+            return summary | {"needs_revocation": True}
+        marked = _mark_as_removed(local_device, device)
+    else:
+        marked = False
     topics = [
         topic_names.link_topic(site=site, device=of, neighbour=to)
         for of, to in world.links
         if device in {of, to}
     ]
-    if not alive:
-        topics += home_assistant_topics(local_device.node, site, device)
-        rules = _rules_of(world, {*world.alive(time.monotonic_ns()), local_device.device})
-        topics += [
-            topic_names.alert_topic(site=site, rule=rule, device=about, name=value)
-            for (rule, about, value), heard in world.alerts.items()
-            if device == about or (device == heard.message.by and rule not in rules)
+    topics += home_assistant_topics(local_device.node, site, device)
+    rules = _rules_of(world, alive)
+    topics += [
+        topic_names.alert_topic(site=site, rule=rule, device=about, name=value)
+        for (rule, about, value), heard in world.alerts.items()
+        if device == about or (device == heard.message.by and rule not in rules)
+    ]
+    single = [topic_names.commands_topic(site=site, device=device)]
+    if revoked is None:
+        # The device may have been the site's gateway, which has a `wanted` topic.
+        single += [
+            topic_names.status_topic(site=site, device=device),
+            topic_names.wanted_topic(site=site, device=device),
         ]
-        if topic_names.is_id(device):
-            claim = topic_names.commands_topic(site=site, device=device)
-            topics += [claim] if local_device.node.retained_value(claim) else []
-    if not alive and not secured:
-        if device in world.status:
-            topics.append(topic_names.status_topic(site=site, device=device))
-        if topic_names.is_id(device):  # the device may have been the site's gateway
-            wanted_topic = topic_names.wanted_topic(site=site, device=device)
-            if local_device.node.retained_value(wanted_topic):
-                topics.append(wanted_topic)
+    topics += filter(local_device.node.retained_value, single)
+    if revoked is None:
         topics += [topic for _, _, topic in _named(world, site, device)]
-    removed = sum(local_device.delete(topic) for topic in topics)
-    return {"device": device, "topics": removed, "alive": alive}
+    return summary | {"topics": marked + sum(map(local_device.delete, topics))}
+
+
+def _mark_as_removed(local_device: LocalDevice, device: str) -> bool:
+    """Replace a device's status with a `lost` that says it is removed, and outranks other reports of the loss."""
+    topic = topic_names.status_topic(site=local_device.site, device=device)
+    try:
+        status = decode("status", local_device.node.retained_value(topic) or b"")
+    except PayloadInvalid:
+        return False
+    assert isinstance(status, Status)
+    removal = msgspec.structs.replace(
+        status,
+        state="lost",
+        refutation=min(status.refutation + 1, REFUTATION_MAX),
+        at_ms=local_device.now_ms(),
+        by=local_device.device,
+        removed=True,
+    )
+    return local_device.publish(topic, removal)
 
 
 def delete_former_names(

@@ -66,6 +66,8 @@ class Trigger(NamedTuple):
     """For a queued reading: the model's inputs when it arrived, or why there were none."""
     revision: int = 0
     """A counter that rises when the model's inputs change, so that results can be cached; 0 if it is not tracked."""
+    peeks: bool = False
+    """Whether the run must leave a streaming model's state as it is."""
 
     @property
     def tick_s(self) -> float:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from flockmq_agent.inference.local.field_inputs import LatestValue
 from flockmq_agent.inference.local.floor_inputs import FloorValue, NearestObjects
+from flockmq_agent.inference.local.input_sources import LatestValue
 from flockmq_agent.inference.local.occupancy_grid import OccupancyGrid
 from flockmq_agent.inference.local.picture_input import PictureSource
 from flockmq_agent.inference.local.windows import SampleWindow, Window
@@ -14,7 +14,7 @@ from flockmq_agent.inference.local.windows import SampleWindow, Window
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from flockmq_agent.inference.local.field_inputs import InputSource
+    from flockmq_agent.inference.local.input_sources import InputSource
 
 
 def column_names(parts: Sequence[InputSource], size: int) -> Sequence[str] | None:

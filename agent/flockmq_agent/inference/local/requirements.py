@@ -12,14 +12,17 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.local_topics import MODEL_CAUSE
+from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.contract.text.names import UNNAMED
+from flockmq_agent.contract.typed_names import normal_text
 from flockmq_agent.core.config.own_sensors import limit_line
 from flockmq_agent.core.config.tables.requires import required_names
-from flockmq_agent.core.parts.events import NoResultEvent, StopEvent
+from flockmq_agent.core.parts.events import MotionEvent, NoResultEvent, StopEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.evidence.floor_basis import FloorBasis
 from flockmq_agent.world.evidence.own_sources import OwnSensors, OwnSources
 from flockmq_agent.world.evidence.required_sources import Requires
+from flockmq_agent.world.state.own_programs import RESTARTING
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -38,6 +41,8 @@ MINUTE_S: Final = 60.0
 """This many stops within a minute are a problem, even if each is too short to be one, as for a command."""
 CALM_S: Final = 15.0
 """The problem ends this long after the last stop began, which is more than the mean time between frequent ones."""
+UNUSED_S: Final = 10.0
+"""How long a program may take to send its first scan or reading (an estimate)."""
 
 
 class ModelRequirements:
@@ -69,6 +74,7 @@ class ModelRequirements:
         self._names = required_names(config.requires, world.device)
         self._requires = Requires(self._names, config.state_age_max_ms, frame, world, blind_cameras)
         self._own = sensors and OwnSources(sensors, world, blind_cameras, limit_line)
+        self._limited = list(map(normal_text, config.sensor_age_max_ms))
         self._needs: tuple[Need, ...] = ()
         """What the last input has read from the floor."""
         self._blind_picture = ""
@@ -87,16 +93,39 @@ class ModelRequirements:
 
     def check(self) -> str:
         """Update the stop signal, and return why the model may give no result now; empty if it may."""
-        return self._verdict(self.missing())
+        lacks = self._verdict(self.missing())
+        return self.why_withheld() or lacks
+
+    def why_withheld(self) -> str:
+        """Return why the robot may not move now, so that its model runs but publishes nothing; empty if it may."""
+        self._emit(MotionEvent())
+        return self._stop
 
     def checked(self, filled: FilledInput) -> FilledInput:
-        """Return an input, marked as incomplete if the model may give no result on it."""
+        """Return an input, marked as incomplete if it lacks a required source."""
         self._needs = tuple(filled.basis.moments) if filled.basis else ()
         lacks = self._verdict(self._missing_from(filled.basis) if filled.basis else self.missing())
         return filled._replace(age=filled.age._replace(lacks=lacks)) if lacks else filled
 
     def problems(self, model: str) -> Iterator[ProblemFinding]:
-        """Yield a problem if the model with this name stops again and again. A command reports that itself."""
+        """Yield the problems of the running model with this name."""
+        yield from self._unused_limits()
+        yield from self._frequent_stops(model)
+
+    def _unused_limits(self) -> Iterator[ProblemFinding]:
+        """Yield a note for each key of `sensor_age_max_ms` that applies to nothing. Only a running device can tell."""
+        known = self._own.names if self._own else set()
+        why = f"this robot's model requires {', '.join(sorted(known))[:200] or 'no such source'}"
+        for name in self._limited:
+            if name not in known:
+                yield ProblemFinding(
+                    "model", f"sensor_age_max_ms.{name} has no effect",
+                    why if self._own else "the model moves no robot", "correct the key in [model], or remove it",
+                    NOTE, about=f"sensor_age_max_ms.{name}", after_s=UNUSED_S,
+                )  # fmt: skip
+
+    def _frequent_stops(self, model: str) -> Iterator[ProblemFinding]:
+        """Yield a problem if the model stops again and again. A command reports that itself."""
         if len(self._stops_began) < FREQUENT or self._inputs.drives_commands:
             return
         (first_s, _), *_, (last_s, why) = self._stops_began
@@ -111,7 +140,7 @@ class ModelRequirements:
             self._own.note_observation(str(observation.name), observation.captured_ns)
 
     def hear_stop(self, stop: StopEvent) -> None:
-        """Withhold the results while another part wants the robot to stand."""
+        """Withhold the results while another part stops the robot."""
         if stop.cause != MODEL_CAUSE:
             self._stops[stop.cause] = stop.why
             self.announce()
@@ -129,20 +158,26 @@ class ModelRequirements:
     @property
     def held(self) -> str:
         """Why the model gives no results, if another part reports that in the status: its pictures, or a stop."""
-        return self._lacking_picture or next(filter(None, self._stops.values()), "")
+        return self._lacking_picture or self._stop
+
+    @property
+    def _stop(self) -> str:
+        return next(filter(None, self._stops.values()), "")
 
     @property
     def _lacking_picture(self) -> str:
         return self._blind_picture if self._inputs.takes_picture else ""
 
     def _verdict(self, missing: str) -> str:
+        if missing and self._world.own_programs.is_restarting(time.monotonic_ns()):
+            missing = RESTARTING
         why = (self._lacking_picture or missing) if self._is_running() else ""
-        if why and not self._signalled:
+        if why not in {"", RESTARTING} and not self._signalled:
             self._stops_began.append((time.monotonic(), why))
         if why != self._signalled:
             self._signalled = why
             self._emit(StopEvent(MODEL_CAUSE, why))
-        return self.held or missing
+        return self._lacking_picture or missing
 
     def missing(self) -> str:
         """Describe the first required source that is missing now; empty if there is none."""
@@ -165,6 +200,8 @@ class ModelRequirements:
         """Describe the first of a robot's own sources that is missing. `named` has the deadlines of `requires`."""
         if self._own is None or self._lacking_picture or not self._is_running():
             return ""
+        if self._world.floor_state.is_unusable:  # a user's features may take it for an empty one
+            return "the map is unusable because of a bug"
         now_ns = time.monotonic_ns()
         deadlines = list(self._inputs.deadlines(self._own, now_ns))
         for name, entry in zip(self._names, named, strict=True):

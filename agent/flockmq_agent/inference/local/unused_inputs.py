@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.engine.tensors.named_arrays import match_keys
-from flockmq_agent.inference.local.field_inputs import LatestValue
 from flockmq_agent.inference.local.floor_inputs import FloorSource, FloorValue
+from flockmq_agent.inference.local.input_sources import LatestValue
 from flockmq_agent.inference.local.picture_input import PictureSource
 from flockmq_agent.inference.local.windows import Window
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import TensorInfo
-    from flockmq_agent.inference.local.field_inputs import InputSource
+    from flockmq_agent.inference.local.input_sources import InputSource
     from flockmq_agent.world.values.floor_values import FloorField
     from flockmq_agent.world.values.paths import ValuePath
 

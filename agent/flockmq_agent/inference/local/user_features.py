@@ -6,6 +6,7 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
+from msgspec.structs import replace
 
 from flockmq_agent.core.interfaces.features import FollowsValues, MeasuresOutcome
 from flockmq_agent.engine.input_age import InputAge
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.local.input_adapter import AdapterContext
     from flockmq_agent.world.evidence.deadline import Deadline
     from flockmq_agent.world.evidence.own_sources import OwnSources
+    from flockmq_agent.world.snapshot import Snapshot
 
 NEEDS_NAMES: Final = "the model takes text, so the features need inputs() instead of fill()"
 COMPARISONS_MAX: Final = 5
@@ -67,12 +69,20 @@ class UserFeatures(InputAdapter):
         if not self.follows_world:
             yield from own.of_sensors_without_readings(now_ns)
 
+    def _world(self) -> Snapshot:
+        """Return the snapshot that the features get. Unlike any other, it lists lost robots among its objects."""
+        world = self._context.world.snapshot()
+        if not any(floor.lost_robots for floor in world.floors.values()):
+            return world
+        floors = {frame: floor.with_lost_robots() for frame, floor in world.floors.items()}
+        return replace(world, floors=floors)
+
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the features, and trigger the model unless they ignore it."""
         if self.follows_world:
             return
         try:
-            if self._features.note(observation, self._context.world.snapshot()) is False:
+            if self._features.note(observation, self._world()) is False:
                 self._has_ignored = True
                 return
             self._has_noted = True
@@ -147,7 +157,7 @@ class UserFeatures(InputAdapter):
         oldest = ""
         if self.by_name:
             if self.follows_world:
-                self._features.note(trigger.observation, self._context.world.snapshot())
+                self._features.note(trigger.observation, self._world())
             into.update(self._inputs(into.tensors))
             oldest = "" if self._fitting is None else self._fitting.oldest
         elif running is not None and running.takes_text:

@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from flockmq_agent.contract.errors import NoDevice
-from flockmq_agent.contract.messages import PayloadInvalid, Status, decode
+from flockmq_agent.contract.members import members_in
+from flockmq_agent.contract.messages import PayloadInvalid, decode
 from flockmq_agent.contract.text.printable import printable
 from flockmq_agent.models.transfer.chunks import SERVICE as CHUNKS
 from flockmq_agent.models.transfer.chunks import ChunkQuery, encode_bitmap
@@ -144,18 +145,19 @@ class DeviceCalls:
 
 
 def devices_with(fleet: FleetSnapshot, kind: str, name: str | None = None) -> set[str]:
-    """Return the devices with a retained value of this kind; for `status`, only those that are up."""
+    """Return the devices with a retained value of this kind; for `status`, the members that are up."""
+    if kind == "status":
+        return {name for name, member in members_in(fleet.retained).items() if member.state == "up"}
     devices = set()
     for topic, payload in fleet.retained.items():
         ids = parse(topic)
         if classify(topic).name != kind or (name is not None and ids.get("name") != name):
             continue
         try:
-            value = decode(kind, payload)
+            decode(kind, payload)
         except PayloadInvalid:
             continue
-        if not isinstance(value, Status) or value.state == "up":
-            devices.add(ids["device"])
+        devices.add(ids["device"])
     return devices
 
 

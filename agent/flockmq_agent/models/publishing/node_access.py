@@ -121,7 +121,9 @@ class _NodeConnection:
             raise NoDevice(
                 f"{self._node.device} has acknowledged nothing for {limit_s:g} s; a neighbour or its disk is too slow"
             ) from None
-        except (PublishForbidden, Refused, StoreFailed) as error:
+        except StoreFailed as error:
+            raise NoDevice(f"{self._node.device} cannot store messages: {error}") from None
+        except (PublishForbidden, Refused) as error:
             raise NoDevice(f"{self._node.device} refuses to publish: {error}") from None
 
     def deliver(self, topic: str, payload: bytes) -> None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable, NoDevice
+from flockmq_agent.contract.pending_change import OutcomeUnknown
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.models.manifest import RolloutPolicy
@@ -97,16 +98,17 @@ class PreparedRollback(NamedTuple):
 
         Raises:
             ModelUnusable: Another operator published concurrently, and devices run that version.
-            NoDevice: The device refuses the version, or does not answer. The version may have been published anyway.
+            OutcomeUnknown: The version was sent, but the device has not confirmed it.
+            NoDevice: The device refuses the version, or cannot be reached.
         """
         signed, folder, _ = self.earlier
         try:
             published = await publish_signed(signed, self.access, folder)
-        except NoDevice as error:
+        except OutcomeUnknown as error:
             name, version = signed.manifest.name, signed.manifest.version
-            raise NoDevice(
-                f"{error}; version {version} may have been published anyway, so repeat this with `flockmq model "
-                f"rollback {name} --to {version}`: without --to, it could go back one version too far"
+            raise OutcomeUnknown(
+                f"{error}, or repeat this with `flockmq model rollback {name} --to {version}`: without --to, it "
+                "could go back one version too far"
             ) from None
         lines, uploaded = [published.describe(self.days)], self.uploaded
         if uploaded is None:

@@ -9,11 +9,13 @@ This machine's clock must be right.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
 from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.contract.pending_change import OutcomeUnknown
 from flockmq_agent.core.signed_documents.resigning import sign_again
 from flockmq_agent.core.signed_documents.retained import publish_retained
 from flockmq_agent.core.signed_documents.selection import read_document
@@ -204,14 +206,21 @@ async def publish_signed(
 
     Raises:
         ModelUnusable: Another operator published at the same time, and devices run that version.
+        OutcomeUnknown: The version was sent, but the device has not confirmed it.
         NoDevice: The device refuses the version.
     """
     manifest = signed.manifest
     topic = model_topic(site=manifest.site, name=manifest.name)
     earlier = await sign_again(signed.signer, [topic])
-    others = await publish_retained(
-        access, topic, signed.payload, "version", earlier, watches=watches
-    )
+    try:
+        others = await publish_retained(
+            access, topic, signed.payload, "version", earlier, watches=watches
+        )
+    except OutcomeUnknown:
+        if access.identity is not None:  # devices may run it, so a rollback must know it
+            with suppress(SecretUnusable):
+                await asyncio.to_thread(remember, access.identity, manifest, signed.data, folder)
+        raise
     if access.identity is not None:
         try:
             await asyncio.to_thread(remember, access.identity, manifest, signed.data, folder)

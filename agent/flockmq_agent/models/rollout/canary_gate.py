@@ -61,6 +61,7 @@ class CanaryGate:
                 for device, status in fleet.statuses.items()
                 if status.manifest == accepted.sha256
             }
+            selection.note_results(self._context.inputs.results())
             clearance = selection.decide(
                 fleet.alive, statuses, time.monotonic_ns(), self._inferences()
             )

@@ -25,6 +25,9 @@ an operator must publish a newer one.
 A canary without inferences, or whose agent does not run, proves nothing, so it does not count as healthy. A round does
 not end while this device's running version makes no inferences either: when a plant stands still at night, another
 canary would prove just as little.
+
+A canary whose results were all withheld releases only devices that publish none either, as in a stopped swarm. For a
+robot that drives, it is no candidate.
 """
 
 from __future__ import annotations
@@ -35,6 +38,8 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
+
+    from flockmq_agent.models.rollout.input_fit import ResultCounts
 
 SETTLE_NS: Final = 4_000_000_000
 """Time from accepting a manifest to the first selection. A manifest and the replies cross a mesh in well under a
@@ -54,6 +59,8 @@ RUNNING: Final = frozenset({"watched", "active"})
 """States in which a version is in use."""
 NOT_PROVEN: Final = "not proven"
 """Begins the reason of a device that stays `watched`, because an agent that reads the model does not run."""
+UNTRIED: Final = "its results are withheld, so no agent has tried it; the health window is repeated after the `go`"
+"""The reason of a device that is `active`, although it may still roll the version back."""
 
 
 class PeerStatus(NamedTuple):
@@ -96,6 +103,9 @@ class CanarySelection:
         self._ends_ns = self._settled_ns
         self._inferences: int | None = None
         """How many inferences this device's running version had made when the round began."""
+        self._results: ResultCounts | None = None
+        self._is_publishing = False
+        """Whether this device's last results were published, and not withheld."""
         self._excluded: set[str] = set()
         """Canaries of earlier rounds that did not become healthy in time."""
         self.round = 0
@@ -108,6 +118,12 @@ class CanarySelection:
     def has_failed(self) -> bool:
         """Whether the version failed on a device."""
         return bool(self._failed)
+
+    def note_results(self, results: ResultCounts) -> None:
+        """Note how many results this device's model has given so far."""
+        before, self._results = self._results, results
+        if before is not None and results != before:
+            self._is_publishing = results.published > before.published
 
     def decide(
         self,
@@ -126,6 +142,8 @@ class CanarySelection:
         """
         if not self._fraction:
             return GO
+        if self._is_publishing:
+            statuses = {name: its for name, its in statuses.items() if its.reason != UNTRIED}
         healthy = {name for name in alive if name in statuses and statuses[name].state == "active"}
         bad = {name: status.reason for name, status in statuses.items() if status.state in BAD}
         self._failed = {

@@ -11,7 +11,7 @@ A manifest goes through these steps. `status_reporter.py` publishes each on `mod
                                               `rolled-back`
 
 The statuses `watched` and `active` also report if the version makes no inferences, or if its agent does not run. A
-version that has passed its health window is called proven.
+version that has passed its health window is called proven, unless all its results were withheld.
 
 After any failure the previous version keeps running, and the reason is counted. A version that failed or was rolled
 back is not tried again under the same manifest, and neither is a version under which the device crashed
@@ -51,7 +51,7 @@ from flockmq_agent.models.rollout.acceptance import (
     ManifestRefusedError,
 )
 from flockmq_agent.models.rollout.canary_gate import CanaryGate
-from flockmq_agent.models.rollout.canary_selection import BAD, NOT_PROVEN, RUNNING
+from flockmq_agent.models.rollout.canary_selection import BAD, NOT_PROVEN, RUNNING, UNTRIED
 from flockmq_agent.models.rollout.health import NO_REPLY
 from flockmq_agent.models.rollout.input_fit import (
     FITS,
@@ -115,6 +115,8 @@ IDLE: Final = "it has not run an inference here yet"
 IDLE_CHECK_S: Final = 5.0
 """A version without an inference between two checks is reported as idle. Most sensors deliver every second. The value
 is an estimate, not measured."""
+UNTRIED_CHECK_S: Final = 1.0
+"""Interval for checking whether a version has passed its window with withheld results. Others may wait for that."""
 FIT_CHECK_S: Final = 1.0
 """Interval for checking whether the readings fit a version by now. Most sensors deliver every second."""
 WAITING_S: Final = 5.0
@@ -295,6 +297,7 @@ class ModelFollower:
                     (self._recheck_expired, FETCH_RETRY_S),
                     (self._complete_version, FETCH_RETRY_S),
                     (self._report_idle, IDLE_CHECK_S),
+                    (self._report_untried, UNTRIED_CHECK_S),
                     (self._retry_unfit, FIT_CHECK_S),
                 )
             ),
@@ -633,13 +636,11 @@ class ModelFollower:
         While the version is idle, a crash of the device does not count against it, and its files are protected from
         eviction.
         """
-        active, status, before = self.active, self._reporter.status, self._idle
+        active, before = self.active, self._idle
         doubt = self._switcher.doubt and f"{NOT_PROVEN}: {self._switcher.doubt}"
         why = doubt if self._switcher.inferences else IDLE
         self._idle = active if why else None
-        if self._pending is not None or active is None or status is None:
-            return
-        if status.manifest != active.sha256 or status.state not in RUNNING:
+        if active is None or (status := self._status_of_running(active)) is None:
             return
         is_watched = self._switcher.is_watching
         is_reported = status.reason.startswith((IDLE, NOT_PROVEN))
@@ -650,9 +651,32 @@ class ModelFollower:
         elif self._idle is not None and self._idle is before and not status.reason:
             self._reporter.publish(active, status.state, why, logging.INFO)
             if is_watched:
-                await asyncio.to_thread(self._trials.cancel)
-                async with self._storing:
-                    await self._protect_running()
+                await self._pause_trial()
+
+    async def _report_untried(self) -> None:
+        """Report a version as `active` while it is untried, so that a rollout ends in a fleet that may not move."""
+        active = self.active
+        if active is None or (status := self._status_of_running(active)) is None:
+            return
+        if self._switcher.is_untried and status.reason != UNTRIED:
+            self._reporter.publish(active, "active", UNTRIED, logging.INFO)
+            await self._pause_trial()
+        elif status.reason == UNTRIED and not self._switcher.is_untried:
+            self._reporter.publish(active, "watched")
+            await self._trials.count_crashes(active)
+
+    def _status_of_running(self, active: AcceptedManifest) -> ModelStatus | None:
+        """Return the published status if it says that this version runs, and no other one is being adopted."""
+        status = self._reporter.status
+        if self._pending is not None or status is None or status.manifest != active.sha256:
+            return None
+        return status if status.state in RUNNING else None
+
+    async def _pause_trial(self) -> None:
+        """Stop counting crashes of the device against the running version, and protect its files."""
+        await asyncio.to_thread(self._trials.cancel)
+        async with self._storing:
+            await self._protect_running()
 
     async def _on_failed(
         self,

@@ -76,6 +76,10 @@ class VersionHealth:
         assert self._begun_ns is not None, "the window has begun"
         return self._begun_ns / 1e9 + self.rollout.health_window_s
 
+    def restart_window(self) -> None:
+        """Let the health window begin again. The inferences so far still count."""
+        self._begun_ns = None
+
     def add_inference(self, kind: Kind, invoke_ns: int) -> None:
         """Count a successful inference."""
         self.inferences += 1

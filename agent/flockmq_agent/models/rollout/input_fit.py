@@ -42,6 +42,13 @@ class InputKeys(NamedTuple):
     """The keys that the running version does not take."""
 
 
+class ResultCounts(NamedTuple):
+    """How many results a model has published, and how many it has withheld because its robot may not move."""
+
+    published: int = 0
+    withheld: int = 0
+
+
 class ModelInputs(NamedTuple):
     """The source of a model's inputs. The defaults suit a model whose inputs come from other devices."""
 
@@ -54,3 +61,4 @@ class ModelInputs(NamedTuple):
     """Given a new manifest and the running one, returns why the new one alone rules its version out; else empty."""
     describe_dropped: Callable[[Sequence[TensorInfo], Sequence[TensorInfo]], str] = lambda *_: ""
     """Given the inputs of the replaced version and of the new one, describes one that needs consent to be dropped."""
+    results: Callable[[], ResultCounts] = ResultCounts

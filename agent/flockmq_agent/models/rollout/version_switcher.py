@@ -13,6 +13,9 @@ not clear whether that agent only restarts, the version stays watched. A version
 answers for the agents that were up before that one, since the way back leads to the same fallback. Any other agent that
 does not run is not the version's fault, but leaves it unproven. Neither applies to a return to an earlier version.
 
+A robot without a permit withholds its results. A version that passes its window in that way is *untried*: the rollout
+continues, but the version keeps its fallback, and its window begins again with its first published result.
+
 Every version has passed its trial before (`trial.py`). If the very first version fails, there is no fallback, and no
 inferences run.
 """
@@ -33,6 +36,7 @@ from flockmq_agent.models.rollout.input_fit import (
     UNKNOWN,
     InputFit,
     ModelInputs,
+    ResultCounts,
 )
 from flockmq_agent.models.rollout.standby import StandbyVersion, loads_alike
 from flockmq_agent.models.rollout.trial import INFERENCES, inference_ns
@@ -77,9 +81,13 @@ class _InUse:
     health: VersionHealth
     workers_lost: int
     agents: AgentWatch
+    results_before: ResultCounts
     earlier_agents: AgentWatch | None = None
     """The watch that began with the first of the unproven versions that this one has replaced."""
     doubt: str = ""
+    is_withheld: bool = False
+    """Whether the version has given results, and all of them were withheld."""
+    is_untried: bool = False
     proved: bool = False
     fit: InputFit = UNKNOWN
     probation_end_s: float | None = None
@@ -138,6 +146,11 @@ class VersionSwitcher:
     def doubt(self) -> str:
         """Which agent keeps the running version from being proven; empty if none does."""
         return self._current.doubt if self._current is not None else ""
+
+    @property
+    def is_untried(self) -> bool:
+        """Whether the running version has passed its health window, but only with results that were withheld."""
+        return self._current is not None and self._current.is_untried
 
     @property
     def is_watching(self) -> bool:
@@ -254,7 +267,7 @@ class VersionSwitcher:
         rollout = accepted.manifest.rollout
         health = VersionHealth(rollout, usual_ns, self._woken.set)
         lost = version.client.statistics().workers_lost
-        return _InUse(accepted, version, health, lost, self._watch_agents())
+        return _InUse(accepted, version, health, lost, self._watch_agents(), self._inputs.results())
 
     def _record_version(self, accepted: AcceptedManifest) -> None:
         for variant in accepted.manifest.variants:
@@ -334,12 +347,26 @@ class VersionSwitcher:
                 took = f"an inference takes {taken_ns / 1e6:.1f} ms"
                 usual = f", up from {before_ns / 1e6:.1f} ms" if before_ns is not None else ""
                 return HealthVerdict("slow", took + usual)
+        self._follow_withholding(watched)
         verdict = health.verdict(time.monotonic_ns())
         if verdict != HealthVerdict():
             return verdict
         if fit == UNKNOWN:
             return None
+        if watched.is_withheld:
+            # Going back needs no proof.
+            watched.is_untried = health.rollout.is_watched and not health.rollout.is_urgent
+            return None if watched.is_untried else verdict
         return _verdict_on_agents(watched)
+
+    def _follow_withholding(self, watched: _InUse) -> None:
+        """Let a version answer for the agents only from its first published result on."""
+        now, before = self._inputs.results(), watched.results_before
+        if now.published == before.published and now.withheld > before.withheld:
+            watched.is_withheld, watched.agents = True, self._watch_agents()
+        elif watched.is_withheld:
+            watched.is_withheld = watched.is_untried = False
+            watched.health.restart_window()
 
     async def _measure_previous(self, kind: Kind) -> int | None:
         """Measure the previous version now. Return its fastest inference, or None if it cannot be measured."""

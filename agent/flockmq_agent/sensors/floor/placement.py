@@ -149,6 +149,7 @@ def carried(scan: FloorScan, mount: Pose, gap_s: float) -> FloorScan:
     return scan._replace(
         pose=mounted(mount, scan.pose),
         covers=scan.covers and polygon(scan.covers),
+        small_covers=scan.small_covers and polygon(scan.small_covers),
         blind=tuple(map(polygon, scan.blind)),
         detections=tuple(with_pose_error(detection, mount, gap_s) for detection in moved),
     )
@@ -198,8 +199,13 @@ def coverage_of(
         outline, is_nominal = occluders.visible(pose, config.range_m, config.view_deg), True
         if outline is None:
             raise PlacementError(_NO_VIEW)
+    small_kinds: tuple[str, ...] = ()
+    small: Polygon | None = None
     if outline is None and scan.covers:
         check_polygon("covers", outline := scan.covers, extent_m)
+        if (small_kinds := scan.small_kinds) and scan.small_covers:
+            check_polygon("small_covers", scan.small_covers, extent_m)
+            small = _rounded(scan.small_covers)
     if outline is None:
         return None
     if not occluders.hall.is_confirmed:
@@ -220,7 +226,7 @@ def coverage_of(
         if (shadows := occluders.shadows(pose, outline, spots, points)) is None:
             raise PlacementError(_NO_VIEW if spots else _NO_ROOM)
         blind += tuple(map(_rounded, shadows))
-    return Coverage(outline, blind, scan.kinds, is_nominal)
+    return Coverage(outline, blind, scan.kinds, is_nominal, small_kinds, small)
 
 
 def check_polygon(name: str, points: Polygon, extent_m: float) -> None:

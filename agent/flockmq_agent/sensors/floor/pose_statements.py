@@ -5,7 +5,6 @@ A mistake in these never rejects the pose, since the robot's place is still know
 
 from __future__ import annotations
 
-import math
 import re
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -22,15 +21,12 @@ from flockmq_agent.contract.position_keys import (
     read_text,
 )
 from flockmq_agent.contract.typed_names import NAME_WORDS, read_name
-from flockmq_agent.world.floor.geometry import from_pose
-from flockmq_agent.world.floor.own_pose import RATE_NOISE
 from flockmq_agent.world.views.aggregates import number_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from flockmq_agent.contract.payloads.floor import Point
-    from flockmq_agent.world.floor.own_pose import OwnPose
 
 PLACE_KEYS: Final = frozenset(
     {"x_m", "y_m", "lat", "lon", "heading_rad", "heading_deg", "compass_deg"}
@@ -39,17 +35,14 @@ _NOT_PASSED_ON: Final = PLACE_KEYS | MEANING_KEYS | {"claim", "id", "seq", "stam
 """Counters and times differ in each pose, so a standing robot could leave out no report."""
 ARRAY_MAX: Final = 8
 """The longest array whose numbers are passed on. A covariance matrix has 9 or 36."""
-CONTRADICTION_MPS: Final = 0.5
-"""By how much a stated velocity may differ from the robot's steady motion, which lags behind it (an estimate)."""
-SIDEWAYS_RAD: Final = 0.5
-"""A robot whose course differs from its heading by more than this drives sideways or backwards (an estimate)."""
 _LIKE_VELOCITY: Final = re.compile(
     r"(lin(ear)?|ground|forward|current|[xy])?(v|vel|velocity|speed|spd|twist)(lin(ear)?)?"
     r"([xyne]|north|east)?([cmk]?m(p?[sh]|pers)|kph|kn|knots)?|linear[xy]?|[xy]dot|sog"
 )
 """Matches a key in lower case and without punctuation."""
+_LIKE_CLAIM: Final = re.compile(r"(my|current)?(claim(s|ed|ing)?|cliam)(id|object|target)?")
 _PUNCTUATION: Final = re.compile(r"[\W_]")
-_STATE_VELOCITY: Final = "give vx_mps and vy_mps along the map's axes, or speed_mps, in m/s"
+STATE_VELOCITY: Final = "give vx_mps and vy_mps along the map's axes, or speed_mps, in m/s"
 
 
 class Mistake(NamedTuple):
@@ -60,32 +53,20 @@ class Mistake(NamedTuple):
     remedy: str
 
 
-def read_velocity(fields: Mapping[str, Any], own: OwnPose) -> tuple[Point | None, Mistake | None]:
-    """Return the velocity along the floor's x and y that the newest pose states, if any, and what is wrong with it."""
+def read_velocity(fields: Mapping[str, Any]) -> tuple[Point | float | None, Mistake | None]:
+    """Return the velocity along the map's axes or the speed that a pose states, if any, and what is wrong with it."""
     try:
-        velocity = _stated_velocity(fields, own)
+        return _stated_velocity(fields), None
     except PlacementError as error:
-        return None, Mistake("the velocity in its pose is ignored", str(error), _STATE_VELOCITY)
-    if velocity is None or math.dist(velocity, own.steady_velocity_mps) <= CONTRADICTION_MPS:
-        return velocity, None
-    return velocity, Mistake(
-        "the velocity in its pose contradicts its positions",
-        "other robots get the velocity as it is stated",
-        _STATE_VELOCITY,
-    )
+        return None, Mistake("the velocity in its pose is ignored", str(error), STATE_VELOCITY)
 
 
-def _stated_velocity(fields: Mapping[str, Any], own: OwnPose) -> Point | None:
+def _stated_velocity(fields: Mapping[str, Any]) -> Point | float | None:
     vx, vy = _speed(fields, "vx_mps"), _speed(fields, "vy_mps")
     if vx is not None and vy is not None:
         return vx, vy
     if (speed := _speed(fields, "speed_mps")) is not None:
-        ahead, left = own.motion.velocity_mps
-        course = math.atan2(left, ahead)
-        # A speed without a sign says nothing about reversing or driving sideways, which the positions show.
-        is_off_heading = math.hypot(ahead, left) > RATE_NOISE / 2 and abs(course) > SIDEWAYS_RAD
-        direction = own.pose[2] + (course if is_off_heading and speed > 0 else 0.0)
-        return from_pose((0.0, 0.0, direction), speed, 0.0)
+        return speed
     if vx is not None or vy is not None:
         raise PlacementError("it has only one of vx_mps and vy_mps")
     for key, value in fields.items():
@@ -105,6 +86,12 @@ def _speed(fields: Mapping[str, Any], key: str) -> float | None:
 
 def read_claim(fields: Mapping[str, Any]) -> tuple[str, Mistake | None]:
     """Return the name of the object that a pose claims, which is empty for none, and what is wrong with it."""
+    if "claim" not in fields:
+        for key, value in fields.items():
+            is_like = _LIKE_CLAIM.fullmatch(_PUNCTUATION.sub("", key[:64]).lower())
+            if is_like and not isinstance(value, bool):
+                why = f"{key:.40} is not a known key"
+                return "", Mistake("the claim in its pose is ignored", why, "rename it to claim")
     try:
         text = read_text(fields, "claim")
     except PlacementError:

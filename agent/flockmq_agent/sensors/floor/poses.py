@@ -28,6 +28,7 @@ from flockmq_agent.sensors.floor.earlier_keys import (
     says_invalid,
 )
 from flockmq_agent.sensors.floor.headings import HeadingCheck
+from flockmq_agent.sensors.floor.own_motion import OwnMotion
 from flockmq_agent.sensors.floor.pose_statements import (
     PLACE_KEYS,
     Mistake,
@@ -35,8 +36,8 @@ from flockmq_agent.sensors.floor.pose_statements import (
     read_claim,
     read_velocity,
 )
+from flockmq_agent.sensors.floor.quaternions import with_heading
 from flockmq_agent.sensors.floor.repetitions import Repetitions
-from flockmq_agent.sensors.floor.velocity_estimate import VelocityEstimate
 from flockmq_agent.world.floor.hall import NO_HALL, Hall
 from flockmq_agent.world.floor.own_pose import HISTORY_NS, POSE_LIFETIME_NS, OwnPose
 
@@ -71,6 +72,7 @@ class PoseReader:
         Raises:
             PlacementError: A field is missing, is no number or is evidently in another unit, or the frame is another.
         """
+        fields = _in_plain_keys(fields)
         check_localised(fields)
         named, meaning = read_frame(fields), Meaning(read_age_ms(fields), read_timestamp(fields))
         if not _is_in(frame, named):
@@ -84,7 +86,10 @@ class PoseReader:
             x, y = self._origin.place(_number(fields, "lat"), _number(fields, "lon"))
         else:
             x, y = _number(fields, "x_m"), _number(fields, "y_m")
-        return self.checked((x, y, _heading(fields, is_geodetic=is_geodetic)), at_ns), meaning
+        heading = _heading(
+            fields, is_geodetic=is_geodetic, has_north=self._origin.point is not None
+        )
+        return self.checked((x, y, heading), at_ns), meaning
 
     def checked(self, pose: Pose, at_ns: int) -> Pose:
         """Return a pose with its heading from -π to π. Raises PlacementError if it is evidently in other units."""
@@ -119,13 +124,13 @@ class PoseHistory:
         )
         self._has_safe_commands = any(command.safe for command in commands)
         self._repetitions = Repetitions()
-        self._estimate = VelocityEstimate()
+        self._motion: OwnMotion | None = None
         self.claimed = ""
         """The name of the object that the newest pose claims; empty if there is none."""
         self.fields: dict[str, float] = {}
         """The numbers of the newest pose that other robots get."""
         self.mistakes: dict[str, Mistake | None] = {}
-        """What is wrong with the `velocity` and the `claim` of the newest pose."""
+        """What is wrong with the `velocity`, the `heading` and the `claim` of the newest pose."""
         self.own: OwnPose | None = None
         """A robot's newest pose, which may have expired; None before its first reading."""
         self._was_known = False
@@ -140,6 +145,11 @@ class PoseHistory:
         """Why the newest reading was no pose; empty if it was one."""
         return self.own.problem if self.own else ""
 
+    @property
+    def has_wrong_heading(self) -> bool:
+        """Whether the newest pose was refused because the headings contradict the positions."""
+        return self._motion is not None and "" != self.problem == self._motion.heading_problem
+
     def add_payload(self, payload: bytes, at_ns: int) -> None:
         """Take the reading that `pose` names, as it was published."""
         try:
@@ -150,6 +160,7 @@ class PoseHistory:
     def add(self, fields: Mapping[str, Any], at_ns: int) -> None:
         """Take the fields of the reading that `pose` names. A repetition with the same time stamp renews nothing."""
         try:
+            fields = _in_plain_keys(fields)
             pose, meaning = self._reader.read(fields, self._config.frame, at_ns)
             more_ms = self._check_keys(fields, pose, meaning, at_ns)
             self._check_place(pose)
@@ -162,14 +173,17 @@ class PoseHistory:
         if self._repetitions.is_repeated(pose, meaning.timestamp, at_ns):
             return
         at_ns -= int((meaning.age_ms + more_ms) * 1e6)
+        motion = self._follow(fields, pose, at_ns)
+        if motion.heading_problem:
+            self.refuse(PlacementError(motion.heading_problem), at_ns)
+            return
         before, self._was_known = self.own if self._was_known else None, True
         if self.own is None or self.problem:
             self.own = OwnPose(self._config.frame, at_ns, pose, lifetime_ns=self._lifetime_ns)
         elif at_ns >= self.own.at_ns:
             self.own = self.own.followed_by(at_ns, pose)
         if self.own.at_ns == at_ns:
-            stated, self.mistakes["velocity"] = read_velocity(fields, self.own)
-            self.own = self.own._replace(velocity_mps=stated or self._estimate.update(self.own))
+            self.own = self.own.moving_at(motion.velocity_mps, is_standing=motion.is_standing)
             self.fields = own_fields(fields) if self._config.body else {}
         if self._has_safe_commands and before is not None and at_ns >= before.at_ns:
             self.own = self.own._replace(jump=before.jump_to(at_ns, pose))
@@ -177,6 +191,19 @@ class PoseHistory:
             worst = max(self.ambiguous, key=lambda key: (key.is_flaw, key.age_ms))
             more_ns = math.inf if worst.is_flaw else worst.age_ms * 1e6
             self.own = self.own._replace(ambiguous_key=worst.key, ambiguous_ns=more_ns)
+
+    def _follow(self, fields: Mapping[str, Any], pose: Pose, at_ns: int) -> OwnMotion:
+        """Pass a pose to the robot's motion, and return that. It begins anew after an outage of the poses."""
+        motion = self._motion
+        if motion is None or at_ns > motion.at_ns + self._lifetime_ns:
+            motion = OwnMotion(at_ns, pose, drives_sideways=self._config.drives_sideways)
+        if at_ns >= motion.at_ns:
+            stated, mistake = read_velocity(fields)
+            motion.add(at_ns, pose, stated)
+            self.mistakes["velocity"] = mistake or motion.velocity_mistake
+            self.mistakes["heading"] = motion.heading_mistake
+        self._motion = motion
+        return motion
 
     def _check_keys(
         self, fields: Mapping[str, Any], pose: Pose, meaning: Meaning, at_ns: int
@@ -273,7 +300,16 @@ def _is_in(frame: str, named: str) -> bool:
     return named in {"", frame, f"/{frame}"}  # ROS 1 writes a slash before the name
 
 
-def _heading(fields: Mapping[str, Any], *, is_geodetic: bool) -> float:
+def _in_plain_keys(fields: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a pose's fields with its quaternion as a heading, unless it has one. Raises PlacementError."""
+    return (
+        fields
+        if any(fields.get(key) is not None for key in _HEADING_KEYS)
+        else with_heading(fields)
+    )
+
+
+def _heading(fields: Mapping[str, Any], *, is_geodetic: bool, has_north: bool) -> float:
     """Return a pose's heading in radians, counter-clockwise from the x axis."""
     heading_keys = [key for key in _HEADING_KEYS if fields.get(key) is not None]
     if len(heading_keys) > 1:  # one of them is enough
@@ -281,8 +317,14 @@ def _heading(fields: Mapping[str, Any], *, is_geodetic: bool) -> float:
             key for key in heading_keys if not is_non_finite(fields[key])
         ] or heading_keys
     has_degrees, has_compass = "heading_deg" in heading_keys, "compass_deg" in heading_keys
-    if is_geodetic and has_compass:
+    has_only_compass = heading_keys == ["compass_deg"]
+    if (is_geodetic and has_compass) or (has_north and has_only_compass):
         return math.radians(90 - _number(fields, "compass_deg") % 360)
+    if has_only_compass:
+        raise PlacementError(
+            "the pose has compass_deg, but the map does not say where north is; if x is east and y north, "
+            "give heading_deg = 90 - compass_deg, or write origin = [LAT, LON] in [floor]"
+        )
     if is_geodetic and (has_degrees or "heading_rad" not in fields):
         # A receiver's degrees usually count from north, and would be read as counting from east.
         raise PlacementError(

@@ -5,7 +5,7 @@ Each fault therefore has one or both of two effects:
 
 - The scan covers no ground, but all its detections still count.
 - A detection without a usable position is *unplaced*. The report names the ground on which it may be, and that ground
-  counts as unwatched even if other observers cover it.
+  counts as unwatched even if other observers cover it. The same holds for a class that the observer does not list.
 
 `ScanPlacer` applies both to the scans of every kind of observer. This module does no I/O.
 """

@@ -2,7 +2,8 @@
 
 The map and functions such as `min` leave a failed source out, so a blind robot would find its way free. Therefore all
 of its own sources are required, and none earns more time by being slow. A source that the config file names is required
-from the start. Any other, such as a program's scans, is required from its first message until the device restarts.
+from the start. Any other, such as a program's scans, is required from its first message, also after the device's
+restart. A program that reports obstacles or writes shared state is judged by its heartbeats (`state/own_programs.py`).
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from flockmq_agent.world.evidence.deadline import Deadline
 from flockmq_agent.world.evidence.required_sources import flaw_of_scan
 from flockmq_agent.world.floor.ground import EVERYWHERE, Need, Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.places import PLACE_KIND
+from flockmq_agent.world.state.own_programs import OBSTACLES
 from flockmq_agent.world.values.floor_values import NO_POSE
 from flockmq_agent.world.views.view import complete_ns
 
@@ -32,6 +35,9 @@ its robot does not move in jerks."""
 ADVISED_MS: Final = 5_000
 """The least limit that a refusal proposes."""
 _MS: Final = 1_000_000
+_PUBLISHED: Final = frozenset(("sensor", "inference"))
+_WRITTEN: Final = frozenset(("count", "set", "table"))
+_SCANS: Final = "scans"
 
 
 class OwnSensors(NamedTuple):
@@ -49,6 +55,8 @@ class OwnSensors(NamedTuple):
     """That of the device's `[floor]`, if it has one."""
     awaits_pose: bool
     """Whether that table takes the pose from a reading."""
+    model: str = ""
+    """The name of the device's model, which may read its own results and must not wait for them."""
 
     def owner_of(self, reading: str) -> str:
         """Return the name of the sensor that publishes a reading; empty if a program does."""
@@ -64,7 +72,7 @@ class _Source:
     """The newest measurement of one source, and whether the last ones came in time."""
 
     def __init__(self, name: str, what: str, sensors: OwnSensors, line_for: LineFor) -> None:
-        self._name, self._what, self._line_for = name, what, line_for
+        self.name, self._what, self._line_for = name, what, line_for
         self.sensor = sensors.owner_of(name)
         self._limit_ms = sensors.limit_ms(name)
         self._advised_ms = max(ADVISED_MS, 2 * self._limit_ms)
@@ -95,7 +103,7 @@ class _Source:
     def _describe_slowness(self) -> str:
         needed_ms = 1_000 * math.ceil(1.5 * min(self._late_ages_ns) / 1e9)
         self._advised_ms = max(self._advised_ms, needed_ms)
-        line = self._line_for(self._name, self._advised_ms)
+        line = self._line_for(self.name, self._advised_ms)
         return f"{self._what} keeps getting older than {self._limit_ms} ms; to accept that, write {line}"
 
 
@@ -130,6 +138,12 @@ class OwnSources:
         self._observed_ns: dict[str, int] = {}
         """When each configured sensor made its newest observation."""
 
+    @property
+    def names(self) -> set[str]:
+        """The names of all sources that are known so far, and of their sensors."""
+        sources = [source.name for source in self._sources.values()]
+        return {*sources, *self._sensors.names, *self._kinds}.union(*self._readings.values())
+
     def note_observation(self, name: str, captured_ns: int) -> None:
         """Note an observation with this name, which may have no reading."""
         self._observed_ns[self._sensors.owner_of(name)] = captured_ns
@@ -143,32 +157,58 @@ class OwnSources:
         return source.deadline(measured_ns, now_ns)
 
     def of_paths(self, paths: Iterable[ValuePath], now_ns: int) -> Iterator[Deadline]:
-        """Yield the deadline of each own reading that some paths read, directly or through a function."""
-        device = self._world.device
+        """Yield the deadline of each own reading, result and agent behind some paths, also inside a function."""
         for path in paths:
-            if path.kind != "sensor" or path.device not in {device, "+"}:
+            if path.kind in _WRITTEN:
+                yield from self._of_agents(f"{path.kind}/{path.name.partition('/')[0]}")
+            elif path.kind in _PUBLISHED and path.device in {self._world.device, "+"}:
+                yield from self._of_published(path, now_ns)
+
+    def _of_published(self, path: ValuePath, now_ns: int) -> Iterator[Deadline]:
+        device, programs = self._world.device, self._world.own_programs
+        own = path.argument._replace(device=device)
+        is_named = path.name != "+" and (path.device == device or path.name in self._sensors.names)
+        names = self._readings.setdefault(own, {own.name} if is_named else set())
+        matches = own.last_matches(self._world.snapshot(), now_ns)
+        ages_ns = {match.name if own.name == "+" else own.name: match.age_ns for match in matches}
+        names.update(ages_ns)
+        if path.kind == "inference":
+            names.discard(self._sensors.model)
+        for name in sorted(names):
+            what = str(own._replace(name=name))
+            if name not in ages_ns:
+                yield Deadline.missing(f"there is no value at {what}")
                 continue
-            own = path.argument._replace(device=device)
-            is_named = path.device == device or path.name in self._sensors.names
-            names = self._readings.setdefault(own, {own.name} - {"+"} if is_named else set())
-            matches = own.last_matches(self._world.snapshot(), now_ns)
-            ages_ns = {
-                match.name if own.name == "+" else own.name: match.age_ns for match in matches
-            }
-            names.update(ages_ns)
-            for name in sorted(names):
-                what = str(own._replace(name=name))
-                if name in ages_ns:
-                    yield self.of_source(name, what, now_ns - (ages_ns[name] or 0), now_ns)
-                else:
-                    yield Deadline.missing(f"there is no value at {what}")
+            deadline = self.of_source(name, what, now_ns - (ages_ns[name] or 0), now_ns)
+            if not (is_named or deadline.has_passed(now_ns)):
+                programs.remember_source(name, str(own))
+            yield deadline
+        if not is_named:
+            yield from self._of_remembered(str(own), names, f"no value at {own} has come from")
+
+    def _of_remembered(self, what: str, known: Iterable[str], lack: str) -> Iterator[Deadline]:
+        """Yield a deadline for each source from before the device's start that is not among the known names."""
+        for name, advice in self._world.own_programs.absent_sources(what, known):
+            yield Deadline.missing(f"{lack} {self._world.device}/{name} since the start; {advice}")
+
+    def _of_agents(self, subject: str) -> Iterator[Deadline]:
+        return map(Deadline.missing, self._world.own_programs.failures(subject))
+
+    def of_reporters(self) -> Iterator[Deadline]:
+        """Yield a deadline for each agent of this device that has reported obstacles, and is not running."""
+        return self._of_agents(OBSTACLES)
 
     def of_observers(self, needs: Iterable[Need], now_ns: int) -> Iterator[Deadline]:
-        """Yield the deadline of each own observer that detects something that is needed."""
+        """Yield the deadline of each own observer that detects something that is needed, and of the reporters."""
         world, frame, frames = self._world, self._sensors.frame, self._frames
-        kinds = [need.kinds for need in needs if frame is None or need.frame in frames]
+        kinds = [
+            () if PLACE_KIND in need.kinds else need.kinds  # any observer may search the ground
+            for need in needs
+            if frame is None or need.frame in frames
+        ]
         if not kinds:
             return
+        yield from self.of_reporters()
         device = world.device
         living = {
             scan.sensor or UNNAMED: scan
@@ -183,15 +223,23 @@ class OwnSources:
                 self._kinds[name] = frozenset(scan.kinds)
             (self._with_objects.add if scan.report.tracks else self._with_objects.discard)(name)
         for name, detected in self._kinds.items():
-            if detected and all(needed and needed.isdisjoint(detected) for needed in kinds):
-                continue
             observer, what = living.get(name), f"the scan of {world.device}/{name}"
+            unplaced = observer.report.unplaced if observer else None
+            if unplaced and not unplaced.kinds:
+                yield Deadline.missing(
+                    f"{device}/{name} detects something that it cannot place or classify"
+                )
+            if detected and all(needed and detected.isdisjoint(needed) for needed in kinds):
+                continue
+            if observer and name not in self._sensors.observers:
+                world.own_programs.remember_source(name, _SCANS)
             if observer and name not in self._blind_cameras and (flaw := flaw_of_scan(observer)):
                 yield Deadline.missing(flaw)
                 continue
             yield self.of_source(name, what, observer.scanned_ns if observer else -math.inf, now_ns)
             if observer is None and name in self._with_objects:
                 yield Deadline.missing(f"{what} has expired, and its objects have left the map")
+        yield from self._of_remembered(_SCANS, self._kinds, "no scan has come from")
 
     def of_pose(self, needs: Iterable[Need]) -> Iterator[Deadline]:
         """Yield the deadline of the robot's pose, if something is measured from it. No result precedes the first."""

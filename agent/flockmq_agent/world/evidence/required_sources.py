@@ -136,7 +136,10 @@ class Requires:
 def flaw_of_scan(observer: Observing) -> str:
     """Return why an observer's scan cannot show that an area is empty; empty if it can."""
     if observer.report.is_partial:
-        return f"{observer.name} cannot see, or its scans have objects that were refused or have no position"
+        return (
+            f"{observer.name} cannot see, or its scans have objects that were refused or have no position, "
+            "or whose class it does not list"
+        )
     return f"{observer.name} no longer reports which area it covers" if observer.is_blind else ""
 
 

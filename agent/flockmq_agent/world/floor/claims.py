@@ -1,8 +1,8 @@
 """Claims: which robot holds an object that it names in its pose. This module does no I/O.
 
-A claim travels in its robot's pose reports and lapses with them, so nobody has to release that of a lost robot. Its
-rank is fixed when it is made (`sensors/floor/own_claim.py`). So all devices with the same reports choose the same
-holder, and the holder stays while the robots move.
+A claim travels in its robot's pose reports and lapses with them, so nobody has to release that of a lost robot. It
+carries its rank, which only its own robot sets (`sensors/floor/own_claim.py`). So all devices with the same reports
+choose the same holder, whatever their clocks and releases.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class RobotClaim(NamedTuple):
 
 
 def holders(claims: Iterable[RobotClaim], now_ns: int) -> dict[str, str]:
-    """Return, by object id, the robot that holds each claimed object: the earliest, then the nearest, then by name."""
+    """Return, by object id, the robot that holds each claimed object: by turn, then by distance, then by name."""
     ranked = sorted(
         (claim.turn, claim.distance_m, robot.device, claim.object)
         for robot in claims

@@ -24,6 +24,7 @@ class FrameState:
         self._tracks = self._remembered = SpatialIndex()
         self._changes: dict[PatchKey, Patch | None] = {}
         self._landmarks: View[str, tuple[Landmark, int]] = View()
+        self._same_as: View[str, str] = View()
         self._tiles: dict[PatchKey, dict[str, Landmark]] = {}
         self._changed_tiles: set[PatchKey] = set()
         self._fusions = FusionCache()
@@ -34,20 +35,23 @@ class FrameState:
         if patch is None and key not in self._tracks.patches:
             del self._changes[key]
 
-    def add_landmark(self, object_id: str, landmark: Landmark, now_ns: int) -> None:
-        """Add a landmark that the frame does not have."""
-        self._landmarks.set(object_id, (landmark, now_ns))
-        self._tiles.setdefault(tile := _tile_of(landmark), {})[object_id] = landmark
-        self._changed_tiles.add(tile)
-
-    def remove_landmark(self, object_id: str, landmark: Landmark) -> None:
-        """Remove a landmark that the frame has."""
-        tile = _tile_of(landmark)
-        self._landmarks.set(object_id, None)
-        del self._tiles[tile][object_id]
-        if not self._tiles[tile]:
-            del self._tiles[tile]
-        self._changed_tiles.add(tile)
+    def set_landmark(
+        self, object_id: str, shown: tuple[Landmark, int] | None, same_as: str | None = None
+    ) -> None:
+        """Replace a landmark and its time of arrival, or remove it. `same_as` is the twin that is shown instead."""
+        if self._same_as.get(object_id) != same_as:
+            self._same_as.set(object_id, same_as)
+        if (before := self._landmarks.get(object_id)) is shown:
+            return
+        self._landmarks.set(object_id, shown)
+        if before is not None:
+            del self._tiles[tile := _tile_of(before[0])][object_id]
+            if not self._tiles[tile]:
+                del self._tiles[tile]
+            self._changed_tiles.add(tile)
+        if shown is not None:
+            self._tiles.setdefault(tile := _tile_of(shown[0]), {})[object_id] = shown[0]
+            self._changed_tiles.add(tile)
 
     def inputs(self) -> FloorInputs | None:
         """Return an immutable copy; None if the frame is empty."""
@@ -60,7 +64,8 @@ class FrameState:
         self._changes, self._changed_tiles = {}, set()
         if not (self._tracks.patches or self._tiles):
             return None
-        return FloorInputs(self._tracks, self._remembered, self._landmarks.frozen(), self._fusions)
+        landmarks, same_as = self._landmarks.frozen(), self._same_as.frozen()
+        return FloorInputs(self._tracks, self._remembered, landmarks, same_as, self._fusions)
 
 
 def _tile_of(landmark: Landmark) -> PatchKey:

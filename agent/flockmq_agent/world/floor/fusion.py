@@ -49,6 +49,10 @@ class ObservedTrack(msgspec.Struct, frozen=True, gc=False):
     obstacle: str = ""
     """If the track represents an obstacle that an agent has reported, the obstacle's id as the agent wrote it."""
 
+    def __hash__(self) -> int:
+        """Leave out `further_fields`, which is a dictionary, so that a track is hashable whatever it carries."""
+        return hash((self.observer, self.track, self.at_ns))
+
 
 class Estimate(msgspec.Struct, frozen=True, gc=False):
     """The fused state of an object at one time."""

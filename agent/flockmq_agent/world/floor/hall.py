@@ -82,12 +82,14 @@ class Hall:
 
     def shelves_in(self, bounds: Bounds) -> list[Shelf]:
         """Return the shelves whose bounding boxes touch a box. Distant shelves cost no time."""
+        return [self.shelves[number] for number in self.numbers_in(bounds)]
+
+    def numbers_in(self, bounds: Bounds) -> list[int]:
+        """Return the indices of those shelves in `shelves`."""
         numbers: Iterable[int] = range(len(self.shelves))
         if (tiles := _tiles_of(bounds, len(self._tiles))) is not None:
             numbers = sorted({*self._large}.union(*(self._tiles.get(tile, ()) for tile in tiles)))
-        return [
-            self.shelves[number] for number in numbers if boxes_touch(self._bounds[number], bounds)
-        ]
+        return [number for number in numbers if boxes_touch(self._bounds[number], bounds)]
 
     def open_cells(self, window: Window) -> int:
         """Return the cells of a window on which somebody can stand.

@@ -19,7 +19,7 @@ from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.world.floor.cautious import reach_m
-from flockmq_agent.world.floor.objects import SAME_PLACE_M, seniority
+from flockmq_agent.world.floor.objects import seniority
 from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.raster import bounds_of
 
@@ -180,8 +180,6 @@ class SpatialIndex:
         self.patches: dict[PatchKey, Patch] = {}
         self.holders: dict[str, tuple[PatchKey, ...]] = {}
         self.newest_id = "0-"
-        self._twins: dict[str, set[str]] = {}
-        """The cached results of `twins`, which finds duplicate landmarks. There is at most one entry for each id."""
         self._vicinity: tuple[Circle, dict[PatchKey, Patch]] = _NOWHERE, {}
         """A cache for repeated queries: a circle around a recent query, and the sorted entries that overlap it."""
 
@@ -256,16 +254,6 @@ class SpatialIndex:
         return {
             object_id for patch in self.near(circle) for object_id in patch.touching(circle, kinds)
         }
-
-    def twins(self, object_id: str) -> set[str]:
-        """Return the ids of a landmark and its duplicates, which have the same kind and nearly the same position."""
-        twins = self._twins.get(object_id)
-        if twins is None:
-            place, _, kind = self.patches[self.holders[object_id][0]].spots[object_id]
-            twins = self.touching(Circle(place, SAME_PLACE_M), (kind,))
-            if len(twins) == 1:  # the usual case; a heap of landmarks would take quadratic memory
-                self._twins[object_id] = twins
-        return twins
 
     def outward(self, circle: Circle, kinds: Collection[str]) -> Iterator[tuple[float, str]]:
         """Yield the distance and the id of each object of these kinds, or of all, in a circle; nearest first.

@@ -26,6 +26,10 @@ occupied unless that track has moved continuously from there. So when a track ju
 possibly occupied. A track that its tracker discards as a false detection, with no other track nearby, is presumed
 present for as long as a missed one counts.
 
+A robot whose model decides without a safe command keeps only the *bodies* of other robots, as their poses reported
+them. Such a body stands at its last position until its robot reports again or the place is seen empty, and is then
+forgotten at once. A detection does not end it, since that track would not be remembered in its turn.
+
 Unlike the rest of the world, this memory depends on which messages one device has received, and in which order. Its
 only clock is the time of the newest report.
 """
@@ -41,7 +45,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from flockmq_agent.contract.payloads.floor import Track  # noqa: TC001 - msgspec reads the annotation
+from flockmq_agent.contract.limits import TRACK_REPORTS_MAX
+from flockmq_agent.contract.payloads.floor import KINDS_MAX, Track
 from flockmq_agent.world.floor.cautious import (
     SAME_PLACE_M,
     CautiousObject,
@@ -62,6 +67,7 @@ from flockmq_agent.world.floor.track_history import (
     TrackHistories,
     TrackHistory,
 )
+from flockmq_broker.api.runtime import store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -183,15 +189,27 @@ class LostObjects:
         decider: Says which objects matter to it.
         miss_ns: How long a place stays possibly occupied although it looks empty; 0 if detectors are trusted.
         age_ns: How long a scan is evidence; 0 if trackers are trusted. A hold lasts at least as long.
+        only_bodies: Whether to keep nothing but the bodies of robots.
     """
 
-    def __init__(self, device: str, decider: Decider, miss_ns: int = 0, age_ns: int = 0) -> None:
+    def __init__(
+        self,
+        device: str,
+        decider: Decider,
+        miss_ns: int = 0,
+        age_ns: int = 0,
+        *,
+        only_bodies: bool = False,
+    ) -> None:
+        self.only_bodies = only_bodies
         self._hold_ns = max(EMPTY_NS, age_ns)
         self._device, self._decider, self._miss_ns = device, decider, miss_ns
         self._evidence_ns = age_ns and max(EMPTY_NS, age_ns + UNREPORTED_NS)
-        self._histories = TrackHistories(self._evidence_ns)
+        self._histories = TrackHistories(self._evidence_ns, only_bodies=only_bodies)
         self._unplaced: dict[str, tuple[str, Unplaced]] = {}
         """By observer with detections that it cannot locate: their frame and possible area."""
+        self._detected: dict[str, set[str]] = {}
+        """By observer: the kinds that it has detected since this device's start, until they number KINDS_MAX."""
         self._lost: list[_Lost] = []
         self._expiry_ns = math.inf
         """A lower bound for the time of the next time-out of any lost object."""
@@ -205,7 +223,10 @@ class LostObjects:
             frames: dict[str, list[_Lost]] = {}
             for lost in self._lost:
                 frames.setdefault(lost.stored.frame, []).append(lost)
-            self._by_frame = {frame: _remembered(frame, losts) for frame, losts in frames.items()}
+            self._by_frame = {
+                frame: _remembered(frame, losts, only_bodies=self.only_bodies)
+                for frame, losts in frames.items()
+            }
         return self._by_frame
 
     def failed(self) -> list[LostTrack]:
@@ -231,6 +252,8 @@ class LostObjects:
     def restore(self, tracks: Iterable[LostTrack], now_ns: int) -> None:
         """Restore the lost tracks saved before a restart. Their observers count as failed until they report."""
         for stored in tracks:
+            if self.only_bodies and stored.sensor != POSE_REPORT:
+                continue
             last = ObservedTrack(
                 stored.device, stored.sensor, stored.observer, stored.track, now_ns, now_ns
             )
@@ -261,6 +284,9 @@ class LostObjects:
         self._unplaced.pop(name, None)
         if report.unplaced is not None:
             self._unplaced[name] = report.frame, report.unplaced
+        detected = self._detected.get(name, set())
+        if not patch.kinds <= detected and len(detected) < KINDS_MAX:
+            store_newest(self._detected, name, detected | patch.kinds, TRACK_REPORTS_MAX)
         step = self._histories.on_report(observer, patch)
         for history in _by_each_interpretation(step.ended):
             self._lose(history, observer, before)
@@ -320,6 +346,8 @@ class LostObjects:
     def _stays(self, lost: _Lost, observer: Observing, before: Observing | None) -> bool:
         """Update a lost object with a report, and return whether it is still remembered."""
         name, stored = observer.name, lost.stored
+        if self.only_bodies and name == lost.last.observer:
+            return False
         if observer.report.frame != stored.frame:
             return True
         if self._is_found(lost, [name], observer.published_ns):
@@ -335,6 +363,8 @@ class LostObjects:
         two_misses_ns = 2e6 * observer.report.period_ms
         if empty_ns < max(self._hold_ns, two_misses_ns):
             return True
+        if self.only_bodies:
+            return False
         self._end_hold(lost, observer.published_ns)
         is_conclusive = self._is_witness(observer, lost) or not stored.has_stood
         return stored.reports >= _SUSTAINED and not (is_conclusive and empty_ns >= self._miss_ns)
@@ -384,7 +414,7 @@ class LostObjects:
         """Return whether a reliable observer covers a lost object's place, and detects no object of its kind there."""
         name, stored, covers = observer.name, lost.stored, observer.report.covers
         if name != lost.last.observer and name not in stored.seen_by:
-            if covers is None or not observer.detects(stored.track.kind):
+            if covers is None or not self._would_detect(observer, stored):
                 return False
             # Another device's range says nothing about what hides the place from it.
             is_unreliable = name in stored.missed_by or (
@@ -392,9 +422,21 @@ class LostObjects:
             )
             if is_unreliable and lost.has_failed and stored.reports >= _SUSTAINED:
                 return False
+        # A robot's kind comes from its own `body`, so a sensor may have another word for it.
+        kind = None if stored.sensor == POSE_REPORT else stored.track.kind
         return self._sees(observer, lost) and not self._histories.has_track_at(
-            name, lost.place, stored.track.kind
+            name, lost.place, kind
         )
+
+    def _would_detect(self, observer: Observing, stored: LostTrack) -> bool:
+        """Return whether an observer detects a lost object's kind.
+
+        A robot's kind comes from its own `body`, and may be one that no sensor detects. So an observer that lists no
+        kinds must have detected that kind before.
+        """
+        if stored.sensor == POSE_REPORT and not observer.kinds:
+            return stored.track.kind in self._detected.get(observer.name, ())
+        return observer.detects(stored.track.kind)
 
     def _is_witness(self, observer: Observing, lost: _Lost) -> bool:
         """Return whether an observer had detected a lost object, or is a fixed camera that had not missed it."""
@@ -470,19 +512,20 @@ def _by_each_interpretation(tracks: Iterable[TrackHistory]) -> Iterator[TrackHis
     return chain.from_iterable(map(TrackHistory.interpretations, tracks))
 
 
-def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
+def _remembered(frame: str, losts: Sequence[_Lost], *, only_bodies: bool) -> Remembered:
     groups: dict[str, tuple[tuple[ObservedTrack, bool], ...]] = {}
     for lost in losts:
         if not lost.stored.is_doubted:
             object_id = lost.last.track.object
-            groups[object_id] = (*groups.get(object_id, ()), (lost.last, lost.has_failed))
+            is_predicted = lost.has_failed and not only_bodies
+            groups[object_id] = (*groups.get(object_id, ()), (lost.last, is_predicted))
     possibly_occupied = [
         (
             Circle(lost.place, 0.0),
             PossiblyOccupied(lost.place, lost.last.track.kind, lost.last.observer),
         )
         for lost in losts
-        if lost.stored.reports >= _SUSTAINED
+        if lost.stored.reports >= _SUSTAINED and not only_bodies
     ]
     presumed_objects = [
         entry for group in groups.values() for entry in _presumed_objects(frame, group)
@@ -494,12 +537,12 @@ def _remembered(frame: str, losts: Sequence[_Lost]) -> Remembered:
 def _presumed_objects(
     frame: str, tracks: tuple[tuple[ObservedTrack, bool], ...]
 ) -> list[tuple[Circle, CautiousObject]]:
-    """Fuse the lost tracks of one id into objects. Each track comes with whether its observer has failed.
+    """Fuse the lost tracks of one id into objects. Each stands at its last detection.
 
-    Each stands at its last detection. If its observer has failed, it also keeps its predicted position.
+    Each track comes with whether it also keeps its predicted position, as one does whose observer has failed.
     """
     observed_tracks, presumed_objects = (
-        [last if has_failed else _standing(last) for last, has_failed in tracks],
+        [last if is_predicted else _standing(last) for last, is_predicted in tracks],
         [],
     )
     for fused in from_tracks(frame, observed_tracks, is_id_taken=True):

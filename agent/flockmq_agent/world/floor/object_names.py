@@ -21,12 +21,16 @@ if TYPE_CHECKING:
 
 def object_named(name: str, floor: Floor, device: str) -> str:
     """Return the object id that a name means on a device. An unknown name is that of a shared obstacle to come."""
+    if name in floor.same_as:
+        return floor.same_as[name]
     shared = stand_in_id(("", id_for(name)))
-    if floor.has(shared):
-        return shared
     if floor.has(own := stand_in_id((device, id_for(name)))):
         return own
-    if floor.observer(name, POSE_REPORT):
+    if floor.has(shared):
+        return shared
+    if floor.observer(name, POSE_REPORT) or any(
+        lost.observed_tracks[0].device == name for lost in floor.lost_robots
+    ):
         return body_id(name)
     return name if is_object_id(name) and floor.has(name) else shared
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Landmark
 
 SAME_PLACE_M: Final = 0.4
-"""The distance within which a landmark and another object of its kind count as one: half the width of a pallet."""
+"""The distance within which a landmark yields to a tracked object of its kind: half the width of a pallet."""
 PREDICTION_S_MAX: Final = 1.0
 """How far `position_at` predicts. A walker's direction says little beyond that."""
 IDS_MAX: Final = 2_048
@@ -168,16 +168,22 @@ def object_of(
     )  # fmt: skip
 
 
+def remembered_object(object_id: str, landmark: Landmark, at_ns: int) -> FloorObject:
+    """Build the object for a landmark that has arrived at a time."""
+    x, y = landmark.position
+    return FloorObject(
+        object_id, landmark.kind, landmark.frame, x, y, 0.0, 0.0, landmark.error_m, (), at_ns
+    )
+
+
 def _add_remembered(
     objects: dict[str, FloorObject], landmarks: Mapping[str, tuple[Landmark, int]]
 ) -> None:
-    """Add the landmarks that nobody sees, unless the object is already there under another id.
-
-    Two parts of a split network remember the same pallet under different ids.
-    """
+    """Add the landmarks that nobody sees, unless an object without a landmark of its own is at the same place."""
     cells: dict[tuple[str, float, float], list[FloorObject]] = {}
     for tracked in objects.values():
-        cells.setdefault((tracked.kind, tracked.x_m // 1, tracked.y_m // 1), []).append(tracked)
+        if tracked.id not in landmarks:
+            cells.setdefault((tracked.kind, tracked.x_m // 1, tracked.y_m // 1), []).append(tracked)
     for object_id in sorted(landmarks.keys() - objects.keys(), key=seniority):
         landmark, at_ns = landmarks[object_id]
         kind, (x, y) = landmark.kind, landmark.position
@@ -187,7 +193,4 @@ def _add_remembered(
         )
         near = (other for i in columns for j in rows for other in cells.get((kind, i, j), ()))
         if all(math.hypot(other.x_m - x, other.y_m - y) > SAME_PLACE_M for other in near):
-            objects[object_id] = remembered = FloorObject(
-                object_id, kind, landmark.frame, x, y, 0.0, 0.0, landmark.error_m, (), at_ns
-            )
-            cells.setdefault((kind, x // 1, y // 1), []).append(remembered)
+            objects[object_id] = remembered_object(object_id, landmark, at_ns)

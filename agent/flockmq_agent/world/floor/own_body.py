@@ -21,11 +21,11 @@ class OwnBody:
     """The body of this device, as `body` in `[floor]` describes it."""
 
     def __init__(self, device: str, kind: str, radius_m: float) -> None:
-        self._id, self._kind, self._radius_m = body_id(device), kind, radius_m
+        self._id, self._kind, self.radius_m = body_id(device), kind, radius_m
 
     def depth_m(self, place: Point, own: OwnPose) -> float:
         """Return how far a point lies inside the robot's circular footprint; 0 if it is outside."""
-        return max(self._radius_m - math.dist(own.pose[:2], place), 0.0)
+        return max(self.radius_m - math.dist(own.pose[:2], place), 0.0)
 
     def is_seen_in(self, observed: ObservedTrack, own: OwnPose) -> bool:
         """Return whether a track shows this robot itself. A detected person never counts as the robot.
@@ -38,7 +38,7 @@ class OwnBody:
             return track.object == self._id
         if track.kind != self._kind or track.kind == "person":
             return False
-        limit_m = self._radius_m * (2 if track.object == self._id else 1)
+        limit_m = self.radius_m * (2 if track.object == self._id else 1)
         return math.dist(own.at(detected_ns(observed))[:2], detected_place(track)) < limit_m
 
     def others(self, objects: Iterable[CautiousObject], own: OwnPose) -> Iterator[CautiousObject]:

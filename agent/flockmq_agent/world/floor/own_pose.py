@@ -23,6 +23,8 @@ SLOT_NS: Final = 20_000_000
 """The pose history keeps only the last pose in each interval of this length, which bounds it and collapses bursts."""
 BASELINE_NS: Final = 150_000_000
 """The least time over which a speed is measured, so that a jitter of some milliseconds hardly changes it."""
+RARE_S: Final = 0.4
+"""Poses that are further apart are continued from the first step on, since a robot gets far before a second one."""
 ACCELERATION_MPS2_MAX: Final = 1.5
 TURN_ACCELERATION_RADPS2_MAX: Final = 2.0
 """The greatest plausible angular acceleration. Exceeding it, or `ACCELERATION_MPS2_MAX`, is taken for a jump of the
@@ -80,8 +82,8 @@ class OwnPose(NamedTuple):
     """Why the robot's newest reading was refused, which has ended this pose; empty if it was accepted."""
     jump: Jump | None = None
     motion: _Motion = _Motion()
-    """The robot's velocity and turn rate at `at_ns`, measured from its recent poses. They continue the pose for
-    over a second, so they follow only gentle changes."""
+    """The robot's velocity and turn rate at `at_ns`, measured from its recent poses. They only continue the pose,
+    for over a second, so they follow only gentle changes."""
     ambiguous_key: str = ""
     """The JSON key in the newest pose reading that flockmq's releases interpret differently; empty if none."""
     ambiguous_ns: float = 0.0
@@ -89,16 +91,13 @@ class OwnPose(NamedTuple):
     velocity_mps: Point = (0.0, 0.0)
     """The velocity along the floor's x and y at `at_ns`: as the pose states it, or else estimated."""
     claim: Claim | None = None
+    claimed_kinds: tuple[str, ...] = ()
+    """The kinds of the objects that the robot has claimed since its device started."""
 
     @property
     def expires_ns(self) -> int:
         """The time after which the pose is invalid. It is in the past if the newest pose reading was refused."""
         return self.at_ns - 1 if self.problem else self.at_ns + self.lifetime_ns
-
-    @property
-    def steady_velocity_mps(self) -> Point:
-        """The velocity of `motion` along the floor's x and y."""
-        return from_pose((0.0, 0.0, self.pose[2]), *self.motion.velocity_mps)
 
     def followed_by(self, at_ns: int, pose: Pose) -> OwnPose:
         """Return this history with a newer pose appended. An expired history is dropped, as it shows no motion."""
@@ -108,8 +107,13 @@ class OwnPose(NamedTuple):
         elif at_ns // SLOT_NS != self.at_ns // SLOT_NS:
             earlier += ((self.at_ns, self.pose),)
         new = OwnPose(self.frame, at_ns, pose, earlier, self.lifetime_ns)
-        new = new._replace(motion=new._measured_motion())
-        return new._replace(velocity_mps=new.steady_velocity_mps)
+        return new._replace(motion=new._measured_motion())
+
+    def moving_at(self, velocity_mps: Point, *, is_standing: bool) -> OwnPose:
+        """Return this pose with a velocity. If the robot stands, the noise of its last positions is not continued."""
+        is_noise = is_standing and self.motion.seconds < RARE_S
+        motion = self.motion._replace(velocity_mps=(0.0, 0.0)) if is_noise else self.motion
+        return self._replace(velocity_mps=velocity_mps, motion=motion)
 
     def jump_to(self, at_ns: int, pose: Pose) -> Jump | None:
         """Return the localisation jump that makes a newer pose suspect; None if there is none.

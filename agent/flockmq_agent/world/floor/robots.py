@@ -73,6 +73,20 @@ class Robots:
                 bodies.append(self._seen[key])
         return None if None in bodies else cautious.body or next(iter(bodies), None)
 
+    def may_show(self, device: str, observed: ObservedTrack) -> bool:
+        """Return whether a detection of any class fits a device's robot, and is the nearest of its scan to it."""
+        own = self._patch_of(device, POSE_REPORT)
+        patch = self._patch_of(observed.device, observed.sensor)
+        body = next(iter(own.observed_tracks.values()), None) if own else None
+        if own is None or body is None or patch is None:
+            return False
+        robot = Robot(body, own.trail)
+        distance_m = robot.distance_m(observed)
+        return robot.fits(observed) and not any(
+            other.track.age_ms == observed.track.age_ms and robot.distance_m(other) < distance_m
+            for other in patch.observed_tracks.values()
+        )
+
     def _detected_by(self, observed: ObservedTrack) -> ObservedTrack | None:
         patch = self._patch_of(observed.device, observed.sensor)
         robots = self._by_kind.get(observed.track.kind)

@@ -202,10 +202,11 @@ class TrackHistories:
 
     Args:
         evidence_ns: How long a track keeps a detection from which it has jumped; 0 if trackers are trusted.
+        only_bodies: Whether only the tracks in pose reports get a history, which spares each scan most of the work.
     """
 
-    def __init__(self, evidence_ns: int) -> None:
-        self._evidence_ns = evidence_ns
+    def __init__(self, evidence_ns: int, *, only_bodies: bool = False) -> None:
+        self._evidence_ns, self._only_bodies = evidence_ns, only_bodies
         self.patches: Mapping[str, Patch] = {}
         """The newest report of each observer, as an entry of the spatial index. The mapping is copied on write."""
         self._tracks: dict[str, dict[str, TrackHistory]] = {}
@@ -236,6 +237,8 @@ class TrackHistories:
         # A robot's view moves with each report, which is no failure.
         if before and is_other_view and not (report.covers and self.is_on_robot(observer)):
             self._on_view_changed(name, before)
+        if self._only_bodies and observer.sensor != POSE_REPORT:
+            return Step([], [], patch)
         ended, tracks, jumped = self._tracks.pop(name, {}), {}, []
         may_jump = self._evidence_ns and observer.sensor != POSE_REPORT
         ambiguity = report.ambiguity
@@ -364,12 +367,15 @@ class TrackHistories:
             ):
                 yield history
 
-    def has_track_at(self, name: str, place: Point, kind: str) -> bool:
-        """Return whether an observer has any object of a kind at a place."""
-        tracks = (history.last.track for history in self._tracks.get(name, {}).values())
+    def has_track_at(self, name: str, place: Point, kind: str | None) -> bool:
+        """Return whether an observer has an object of a kind at a place. None stands for any kind."""
+        observer = self.patches[name].observer
+        assert observer is not None
         return any(
-            track.kind == kind and math.dist(detected_place(track), place) <= SAME_PLACE_M
-            for track in tracks
+            kind in (None, track.kind)
+            and math.dist(detected_place(track), place) <= SAME_PLACE_M
+            and is_recent(track, observer.report.period_ms)
+            for track in observer.report.tracks
         )
 
     def is_on_robot(self, observer: Observing) -> bool:

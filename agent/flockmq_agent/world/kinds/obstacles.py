@@ -188,5 +188,7 @@ _EXAMPLE: Final = (
     'optionally with "ttl_s", "frame" and "shared",'
 )
 KIND: Final = SharedKind(
-    "obstacle", {"report": Form(_read_report, _EXAMPLE), "remove": Form()}, classes=("obstacle",)
+    "obstacle",
+    {"report": Form(_read_report, _EXAMPLE), "remove": Form(), "dismiss": Form()},
+    classes=("obstacle",),
 )

@@ -9,11 +9,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from flockmq_agent.contract.members import Member, member_of
 from flockmq_agent.contract.messages import Heartbeat, Inference, Link, SignedModel, Status
-from flockmq_agent.contract.payloads.floor import Landmark
+from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark
 from flockmq_agent.world.floor.state import FloorState
 from flockmq_agent.world.liveness import Liveness
 from flockmq_agent.world.views.view import Key, View, heard_since
+from flockmq_broker.api.node import wall_ms_of
 from flockmq_broker.api.topics import Delivered
 
 
@@ -24,6 +26,8 @@ class ValueHandler(NamedTuple):
     """Stores a value under its key, or removes the key if the value is None."""
     receive: Callable[[Any, Any, Delivered, int], None] | None = None
     """An optional callback that stores a newly arrived value instead of `store`, given its message and arrival time."""
+    delete: Callable[[Any, None, Delivered, int], None] | None = None
+    """The same for a deletion that has arrived."""
 
 
 class Handlers:
@@ -39,9 +43,11 @@ class Handlers:
         self._device, self._views, self._liveness, self._floor = device, views, liveness, floor
         self.withheld_labels: dict[str, tuple[int, str]] = {}
         """By model: the timestamp and label of this device's newest result, if other devices may not see the label."""
+        self.members: View[str, Member] = View()
+        """The devices of the fleet, also those whose status a revocation has hidden."""
         self.by_class = {name: ValueHandler(view.set) for name, view in views.items()} | {
             "heartbeat": ValueHandler(lambda *_: None, self._on_heartbeat),
-            "status": ValueHandler(views["status"].set, self._on_status),
+            "status": ValueHandler(self._set_status, self._on_status),
             "link": ValueHandler(views["link"].set, self._on_link),
             "resources": ValueHandler(
                 views["resources"].set, partial(_store_heard, views["resources"])
@@ -51,16 +57,20 @@ class Handlers:
             "inference": ValueHandler(views["inference"].set, self._on_result),
             "obstacle": ValueHandler(floor.set_obstacle),
             "tracks": ValueHandler(floor.set_report),
-            "landmark": ValueHandler(floor.set_landmark, self._on_landmark),
-            "floor": ValueHandler(floor.set_layout),
+            "landmark": ValueHandler(floor.set_landmark, self._on_landmark, self._on_landmark),
+            "floor": ValueHandler(floor.set_layout, self._on_layout),
         }
 
     def _on_heartbeat(self, device: str, beat: Heartbeat, message: Delivered, now_ns: int) -> None:
         if not message.rebuild and device != self._device:
             self._liveness.heartbeat(device, beat.incarnation, now_ns)
 
-    def _on_status(self, device: str, status: Status, *_: object) -> None:
+    def _set_status(self, device: str, status: Status | None) -> None:
         self._views["status"].set(device, status)
+        self.members.set(device, member_of(status))
+
+    def _on_status(self, device: str, status: Status, *_: object) -> None:
+        self._set_status(device, status)
         if status.state == "down":
             self._liveness.left(device, status.incarnation)
 
@@ -79,8 +89,15 @@ class Handlers:
                 result = msgspec.structs.replace(result, label=label)
         _store_heard(self._views["inference"], key, result, message, now_ns)
 
-    def _on_landmark(self, object_id: str, landmark: Landmark, _: Delivered, now_ns: int) -> None:
-        self._floor.set_landmark(object_id, landmark, now_ns)
+    def _on_landmark(
+        self, object_id: str, landmark: Landmark | None, message: Delivered, now_ns: int
+    ) -> None:
+        self._floor.set_landmark(object_id, landmark, now_ns, wall_ms_of(message.clock))
+
+    def _on_layout(
+        self, key: tuple[str, str], layout: FloorLayout, message: Delivered, now_ns: int
+    ) -> None:
+        self._floor.set_layout(key, layout, message.published_ns or now_ns)
 
 
 def _store_heard(

@@ -79,9 +79,12 @@ class WorldStore:
         self, class_name: str, key: Any, value: Payload | None, message: Delivered, now_ns: int
     ) -> None:
         """Pass a topic's new value, or None for its deletion, to the handler of its class (`handlers.py`)."""
-        store, receive = self.handlers.by_class[class_name]
+        store, receive, delete = self.handlers.by_class[class_name]
         if value is not None and receive is not None:
             receive(key, value, message, now_ns)
+            return
+        if value is None and delete is not None:
+            delete(key, None, message, now_ns)
             return
         store(key, value)
         if value is None and class_name == "status":

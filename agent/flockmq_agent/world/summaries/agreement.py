@@ -42,7 +42,9 @@ def shared_digest(world: Snapshot) -> str:
         sorted((name, model.version) for name, model in world.models.items()),
         sorted((key, alert.message.state) for key, alert in world.alerts.items()),
         sorted((key, sorted(layout.zones.items())) for key, layout in world.layouts.items()),
-        sorted(name for floor in world.floors.values() for name in floor.landmarks),
+        sorted(
+            name for floor in world.floors.values() for name in (*floor.landmarks, *floor.same_as)
+        ),
         sorted(observer.name for floor in world.floors.values() for observer in floor.observers),
     )
     return blake2b(msgspec.json.encode(contents), digest_size=DIGEST_BYTES).hexdigest()
@@ -58,7 +60,7 @@ def shared_values(world: Snapshot) -> dict[str, object]:
         ("floor", *key): sorted(layout.zones.items()) for key, layout in world.layouts.items()
     }
     for floor in world.floors.values():
-        values |= {("landmark", name): None for name in floor.landmarks}
+        values |= {("landmark", name): None for name in (*floor.landmarks, *floor.same_as)}
         values |= {
             ("tracks", observer.device, observer.sensor): None for observer in floor.observers
         }

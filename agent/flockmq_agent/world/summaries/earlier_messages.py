@@ -1,4 +1,4 @@
-"""Lists the messages behind a world that are not retained, so that a recording can begin with the same state."""
+"""Lists the messages behind a world whose age matters, so that a recording can begin with the same state."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from flockmq_agent.contract.payloads.floor import TrackReport
 from flockmq_agent.contract.recording import NEWEST_TOPIC, PAYLOAD_BYTES_MAX, EarlierMessage
 from flockmq_agent.world.views.view import Heard
 from flockmq_broker.api.node import MS
-from flockmq_broker.api.topics import classify, parse
+from flockmq_broker.api.topics import classify, parse, topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -50,3 +50,9 @@ def _newest(world: World) -> Iterator[tuple[str, bytes, int]]:
         if newest := world.obstacle_event(topic):
             event, expires_ns = newest
             yield topic, register.payload, expires_ns - event.ttl_ms * MS
+    # Searched ground is retained, but a subscriber with MQTT 3.1.1 cannot tell its age.
+    for tiles in world.floor_state.searched.by_frame.values():
+        for (device, name), shared in tiles.items():
+            topic = topic_names.floor_topic(site=world.site, device=device, name=name)
+            if stored := store.retained.get(topic):
+                yield topic, stored.payload, shared.published_ns

@@ -18,7 +18,7 @@ from flockmq_agent.world.views.retained_values import decode_value
 from flockmq_agent.world.views.view import View
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
 RECORDS_SHOWN: Final = 8
 """Records in the summary of a table: about two lines on the page."""
@@ -61,6 +61,8 @@ class Tables:
     """The records of all tables, and the results of the queries that are watched."""
 
     def __init__(self) -> None:
+        self.followers: dict[str, Callable[[str, bytes], None]] = {}
+        """By table: a function that gets the key and payload of each changed record; no payload if it is removed."""
         self._records: dict[str, dict[str, StoredRecord]] = {}
         self._keys: dict[str, list[str]] = {}
         """By table: its keys in order."""
@@ -103,6 +105,8 @@ class Tables:
             if before is None:
                 insort(self._keys.setdefault(table, []), key)
         self._changed.add(table)
+        if follow := self.followers.get(table):
+            follow(key, record.payload if record else b"")
         for query, statistics in self._queries.get(table, {}).items():
             if statistics is not None:
                 statistics.remove(_value_in(before, query))

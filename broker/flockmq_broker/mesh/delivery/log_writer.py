@@ -8,6 +8,9 @@ every known device has it, or the log evicts it. Only a neighbour's digests prov
 not linked to all others therefore keeps its whole share of the log. Digests do not show holes, so it also keeps a
 stream while a device searches for bundles of it. Each link begins with that search, before the first digest.
 
+Obstacle events may last an hour, but a world needs only the newest of each obstacle, which `newest_events.py` keeps. So
+all but the last of them also leave the log once every device has them. Otherwise each start would replay the hour.
+
 A program has no disk, so the device that it links to stores its bundles by the same rule. They are part of the commit
 that stores their stream's position, and no frame waits for them.
 """
@@ -37,8 +40,11 @@ _SEARCHED_MS: Final = 3_600_000
 """For how long a search keeps a stream on disk. It is not repeated while answers arrive, and a link of 80 kbit/s
 carries a whole log in this time."""
 _REVIEW_MS: Final = 60_000
-"""The interval at which the stored bundles of programs are reviewed. They are deleted once all devices have had them
-at two reviews in a row. That leaves a device time to sync its disk, or its link time to fail after a power cut."""
+"""The interval at which the stored bundles of programs, and long logs of obstacle events, are reviewed. Bundles are
+deleted once all devices have had them at two reviews in a row. That leaves a device time to sync its disk, or its link
+time to fail after a power cut."""
+LOG_EVENT_BUNDLES: Final = OWN_STORED_BUNDLES
+"""Unexpired bundles of one origin's obstacle events that stay in the log although all devices have them."""
 
 
 @dataclass(slots=True)
@@ -70,7 +76,9 @@ class LogWriter:
         """The streams of programs that have stored bundles. A stream leaves at the latest when the log has none."""
         for bundle in restored.programs:
             self._note_stored(bundle)
-        self._next_review_ns = 0
+        self._next_review_ns = self._next_events_review_ns = 0
+        self._events_reached: dict[Stream, Position] = {}
+        """By long stream of obstacle events: the position that all devices had reached at the last review."""
         self._own_dropped = restored.own_held
         """By lane: the position up to which this device had deleted its bundles from the disk before the start."""
         self._unawaited_own = 0
@@ -85,7 +93,8 @@ class LogWriter:
         if stored.header.origin == state.device:
             return
         if self._all_devices_alive and state.log.is_over_quota(stored.stream):
-            self._trim(stored.stream)
+            # One device must not fill the log.
+            state.log.trim(stored.stream, self._position_of_neighbours(stored.stream))
         if self._keeps_relayed:
             expires = self._expiry_of(stored)
             state.changes.relayed.append(RelayedBundle(stored.head, stored.body, expires))
@@ -167,6 +176,23 @@ class LogWriter:
                 del self._programs[stream]
                 self._searched_until_ns.pop(stream, None)
 
+    def _release_events(self, now_ns: int) -> None:
+        """Shorten the long logs of obstacle events by the bundles that nobody needs any more.
+
+        A stream stays whole if the disk would keep its bundles, since skips replace only logged ones there.
+        """
+        state, before, self._events_reached = self._state, self._events_reached, {}
+        for stream in state.log.streams_above(EVENTS_LANE, LOG_EVENT_BUNDLES):
+            if state.is_alone() or (self._keeps_relayed and stream[0] != state.device):
+                continue
+            reached = self._position_of_neighbours(stream) if self._all_devices_alive else START
+            if stream[0] == state.device:
+                reached = self._position_of_all(
+                    self._known_devices(now_ns), stream, reached, now_ns
+                )
+            state.log.shorten(stream, min(reached, before.get(stream, START)), LOG_EVENT_BUNDLES)
+            self._events_reached[stream] = reached
+
     def _position_of_all(
         self, devices: Iterable[str], stream: Stream, upto: Position, now_ns: int
     ) -> Position:
@@ -228,12 +254,15 @@ class LogWriter:
         ]
 
     def on_timer(self, now_ns: int) -> None:
-        """Store the skip records if they have changed, and review the stored bundles of programs if that is due."""
+        """Store the skip records if they have changed, and review the log and the stored bundles if that is due."""
         if self._state.log.has_skips_to_store or self._has_fetched_skips:
             self.store_skips()
         if self._programs and now_ns >= self._next_review_ns:
             self._next_review_ns = now_ns + _REVIEW_MS * MS
             self._release_programs(now_ns)
+        if now_ns >= self._next_events_review_ns:
+            self._next_events_review_ns = now_ns + _REVIEW_MS * MS
+            self._release_events(now_ns)
 
     def end_commit(self, changes: MeshChanges) -> bool:
         """Start counting for the next commit. Return whether no publisher waits for an own bundle in `changes`."""
@@ -244,17 +273,17 @@ class LogWriter:
         """Set whether every device of the fleet is alive. Only then does the log's quota for each stream apply."""
         self._all_devices_alive = are_alive
 
-    def _trim(self, stream: Stream) -> None:
-        """Evict a stream's bundles beyond its quota if all neighbours have them, so one device cannot fill the log.
+    def _position_of_neighbours(self, stream: Stream) -> Position:
+        """Return the position that this device and all its neighbours have reached in a stream.
 
-        Nothing is evicted while a former neighbour is remembered, since its link may return.
+        It is START while a former neighbour is remembered, since its link may return.
         """
         state = self._state
         reliable = state.streams.reliable.get(stream)
         if reliable is None or len(state.former_peers):
-            return
+            return START
         upto = reliable.position
         for peer in state.peers.values():
             if peer.name != stream[0]:
                 upto = min(upto, peer.progress.entries.get(stream, (START, START))[0])
-        state.log.trim(stream, upto)
+        return upto

@@ -22,8 +22,8 @@ OVERHEAD_BYTES: Final = 28
 """The bytes that the nonce and the authentication tag add to each datagram."""
 _NONCE: Final = struct.Struct(">IQ")
 _INTEREST: Final = struct.Struct(">Q?")
-_TAKES_FRAGMENTS: Final = 0
-"""Only for 0.15.0: it sends fragments only if an interest lists this reserved topic hash."""
+_NO_TOPIC: Final = 0
+"""Only for 0.16.0: it adds this reserved topic hash to each interest."""
 
 Address: TypeAlias = Any
 """A datagram's destination address, in whatever form the socket layer uses."""
@@ -85,7 +85,6 @@ class Channel:
         return plaintext
 
 
-# Defined after Channel: compiled by mypyc, a field of a later class crashes the import.
 class Datagram(NamedTuple):
     """An encrypted datagram that is ready to be sent, and its channel."""
 
@@ -110,7 +109,7 @@ class Interest(NamedTuple):
 
 def encode_interest(interest: Interest) -> bytes:
     """Encode an interest."""
-    topics = [*interest.topics, _TAKES_FRAGMENTS][:TOPICS_MAX]
+    topics = interest.topics[:TOPICS_MAX]
     return _INTEREST.pack(interest.sent_ns, interest.resets) + struct.pack(
         f">{len(topics)}Q", *topics
     )
@@ -123,5 +122,5 @@ def decode_interest(plaintext: bytes) -> Interest:
         raise InvalidFrameError("datagram request with an invalid size or stamp")
     sent_ns, resets = _INTEREST.unpack_from(plaintext)
     hashes: list[int] = list(struct.unpack_from(f">{count}Q", plaintext, _INTEREST.size))
-    topics = [topic_hash for topic_hash in hashes if topic_hash != _TAKES_FRAGMENTS]
+    topics = [topic_hash for topic_hash in hashes if topic_hash != _NO_TOPIC]
     return Interest(sent_ns, resets, topics)

@@ -6,10 +6,12 @@ pause is repeated as a sample, with its stamp and its age. Devices that have it 
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.wire.bundle import Message  # noqa: TC001 - mypyc reads the annotation
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.wire.bundle import Message
 
 PAUSE_MS: Final = 750
 """The silence after which a topic counts as paused, and its last message goes to all devices. Half the message's

@@ -254,8 +254,8 @@ def decode_body(header: Header, body: bytes) -> list[Message]:
     """
     try:
         messages = decode_messages(decompress(body) if header.compressed else body)
-    except DecompressionError as invalid:  # a separate name, since mypyc allows one type per name
-        raise InvalidBundleError(str(invalid)) from None
+    except DecompressionError as error:
+        raise InvalidBundleError(str(error)) from None
     except (ValueError, RecursionError) as error:  # includes msgspec's errors and bad UTF-8
         raise InvalidBundleError(f"body does not decode: {error}") from None
     if len(messages) != header.messages:

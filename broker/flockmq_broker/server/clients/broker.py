@@ -49,7 +49,7 @@ from flockmq_broker.server.clients.sessions.timestamps import timestamp
 from flockmq_broker.server.clients.users_watcher import UsersWatcher
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from flockmq_broker.server.limits import Limits
-from flockmq_broker.server.statistics import BrokerStatistics, Counters
+from flockmq_broker.server.statistics import BrokerStatistics
 from flockmq_broker.server.transport.byte_stream import ConnectionTable
 from flockmq_broker.server.transport.proxies import Proxies
 from flockmq_broker.storage.delivery_log.losses import CursorKind
@@ -61,10 +61,7 @@ if TYPE_CHECKING:
     from flockmq_broker.security.trust import TlsAt
     from flockmq_broker.server.admission.plugins import Plugins
     from flockmq_broker.server.clients.amqtt_interface import ClientHooks, PortHooks
-    from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
-    from flockmq_broker.server.clients.sessions.trie import Trie
     from flockmq_broker.server.clients.shared_subscriptions.registry import SharedSubscriptions
-    from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
     from flockmq_broker.server.clients.wills.registry import Wills
     from flockmq_broker.server.ingress import Ingress, LinkIngress, TurnResult
     from flockmq_broker.storage.delivery_log.cursor import LogCursor
@@ -153,11 +150,9 @@ class EmbeddedBroker:
         )
         self.route = self._router.route
         """Delivers a message to the subscribed sessions. It is bound directly, to save a call per message."""
-        # mypyc cannot infer the types of these two where compiled modules read them.
-        self.trie: Trie[Session | SharedSubscription | LogCursor | MessageTap] = self._router.trie
+        self.trie = self._router.trie
         """The topic filters of all subscribers."""
-        self.counters: Counters = self._router.counters
-        counters = self.counters
+        self.counters = counters = self._router.counters
 
         # The sockets.
         self._connections = ConnectionTable(limits, counters, self._router.slices)

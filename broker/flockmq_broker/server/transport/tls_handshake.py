@@ -122,7 +122,8 @@ class _TlsWrapper(asyncio.BufferedProtocol):
     def _pass_on_unread(self) -> None:
         """Pass the unread data to the application, since the TLS protocol would drop it."""
         secured = self.secured
-        if secured is None or secured.is_closing():
+        # Only a close by the application counts. In recent Pythons, asyncio's `is_closing` also reports the loss.
+        if secured is None or getattr(secured, "_closed", secured.is_closing()):
             return
         protocol = cast("asyncio.Protocol", secured.get_protocol())
         with contextlib.suppress(ssl.SSLError):  # nothing is left

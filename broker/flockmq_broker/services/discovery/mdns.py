@@ -316,7 +316,7 @@ class Mdns:
             return
         if neighbour is None:
             return
-        # Only for 0.15.0: a device that announces no fleet may belong to this one.
+        # Releases before 0.16.0 announce no fleet. Dialling them lets the status name those that are too old.
         if (info.decoded_properties.get("fleet") or self._service.fleet) != self._service.fleet:
             self.of_other_fleet = neighbour.name
             return

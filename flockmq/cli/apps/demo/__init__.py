@@ -4,6 +4,7 @@ process     signals and the exit status
 ports       the choice of free ports
 scenario    the faults, and their timeline
 fleet/      the device processes: starting and stopping them, faults, identities, and their messages
+starter     the `go` after each start
 audience    who watches
 captions    what the terminal and the page say
 clients     MQTT clients that outlast their device

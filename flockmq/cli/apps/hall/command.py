@@ -129,8 +129,8 @@ class _Demo:
                 await fleet.processes.stop()
 
     async def _play(self, fleet: HallFleet, hall: Hall, hardware: Hardware) -> None:
-        # Each device has its hardware as a client, and the first one also the narrator.
-        own_clients = dict.fromkeys(DEVICES, 1) | {DEVICES[0]: 2}
+        # Each device has its hardware and the starter as clients, and the first one also the narrator.
+        own_clients = dict.fromkeys(DEVICES, 2) | {DEVICES[0]: 3}
         narrator, audience = Narrator(self.port), Audience(fleet, own_clients)
         story = Story(fleet, hall, narrator, self.referees[-1], self.steps)
 

@@ -46,8 +46,6 @@ class HallFleet(OperatedFleet):
         for name in names:
             text = device_toml(name, port)
             text = re.sub(r"(?<=\[amqtt]\nport = )\d+", str(self.amqtt_ports[name]), text)
-            if not shares:  # a robot would wait for a neighbour after its start
-                text = f"drive_alone = true\n{text}"
             if revive:  # the dashboard then rolls back, too
                 operator = json.dumps(str(identity_of(directory, DESK)), ensure_ascii=False)
                 text = text.replace("[http]\n", f"[http]\noperator = {operator}\n")

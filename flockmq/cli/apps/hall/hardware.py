@@ -90,7 +90,7 @@ class Hardware:
             self._timeline.scans[device].append(Scan(now_s, view, self._hall.detected[device]))
             if robot:
                 x, y, heading = (round(coordinate, 3) for coordinate in robot.pose)
-                pose = {"x_m": x, "y_m": y, "heading_rad": heading}
+                pose = {"x_m": x, "y_m": y, "heading_rad": heading, "battery": 80}
                 await client.publish(pose_topic, orjson.dumps(pose))
             await client.publish(scan_topic, scan)
             await client.publish(ECHO_TOPIC, repr(now_s))

@@ -201,6 +201,11 @@ async def _watch(task: asyncio.Task[None]) -> None:
     await asyncio.shield(task)
 
 
+async def _wait_until_cancelled() -> None:
+    """Wait for a restart. A task that returned instead would cut short the restart's announcement."""
+    await asyncio.Event().wait()
+
+
 class Agents:
     """The processes of all agents. One that ends starts again after AWAY_S, unless it is broken.
 
@@ -288,7 +293,7 @@ class Agents:
         if self._simulator.exists:
             ending = await run_simulator(self._simulator, self._directory, self._show)
             self._on_exit(ending._replace(is_broken=True))
-        await self._must_restart.wait()
+        await _wait_until_cancelled()
 
     async def _keep_running(self, rover: str) -> None:
         while True:
@@ -309,6 +314,5 @@ class Agents:
             if ending.status:
                 await self._report_crash(rover, ending)
             if ending.is_broken:
-                await self._must_restart.wait()
-                return
+                await _wait_until_cancelled()
             await asyncio.sleep(AWAY_S)

@@ -92,8 +92,8 @@ class _Swarm:
         self._fleet, ports = launcher.fleet, launcher.ports
         captions = Captions()
         self._watcher = Watcher(ports, captions)
-        # Each device has its agent and the watcher as clients.
-        self._audience = Audience(self._fleet, dict.fromkeys(ROVERS, 2))
+        # Each device has its agent, the watcher and the starter as clients.
+        self._audience = Audience(self._fleet, dict.fromkeys(ROVERS, 3))
         self.story = Story(self._fleet, launcher.agents, self._watcher, captions, ports)
         self.has_passed = False
         """Whether the story has come to its end."""

@@ -88,8 +88,8 @@ class _LiveSwarm:
                 write_line(f"On this machine, the devices run without {', '.join(left_out)}.")
             if self._fleet.needs_logins:
                 write_line(
-                    "With [users], agent.py must log in too: give its MQTT client the username and password of a "
-                    "user with the role device."
+                    "With [users], agent.py must log in too: give `run`, or its own MQTT client, the username and "
+                    "password of a user with the role device."
                 )
             try:
                 await self._launcher.run(

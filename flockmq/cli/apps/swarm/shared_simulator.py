@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import socket
+from random import SystemRandom
 from typing import TYPE_CHECKING, Final
 
-from flockmq.cli.apps.demo.ports import HOST
+from flockmq.cli.apps.demo.ports import is_free
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -15,6 +15,8 @@ NAME: Final = "simulator"
 """Stands for a rover's name before the lines of its output."""
 PORT_VARIABLE: Final = "FLOCKMQ_SIMULATOR_PORT"
 """The environment variable with the port of 127.0.0.1 at which the simulator may listen for the agents."""
+PORTS: Final = range(10_000, 20_000)
+"""Below the kernel's ephemeral ports, so that nothing else takes the port before the simulator binds it."""
 
 
 class SharedSimulator:
@@ -22,8 +24,7 @@ class SharedSimulator:
 
     def __init__(self, folder: Path) -> None:
         self.script = folder / SCRIPT
-        with socket.create_server((HOST, 0)) as probe:
-            self.port: int = probe.getsockname()[1]
+        self.port = next(filter(is_free, SystemRandom().sample(PORTS, 100)))
 
     @property
     def exists(self) -> bool:

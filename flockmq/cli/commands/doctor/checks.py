@@ -34,7 +34,7 @@ from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.engine.runtimes import tflite
 from flockmq_agent.engine.runtimes.edgetpu import LIBRARY
-from flockmq_broker.api.runtime import is_compiled, is_synchronised
+from flockmq_broker.api.runtime import is_synchronised
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -113,7 +113,6 @@ def _summary(results: list[Finding], verdict: str) -> str:
 def findings(config_path: Path | None) -> Iterator[Finding]:
     """Run all checks, the most fundamental first."""
     yield from _python()
-    yield _message_path()
     yield from _runtimes()
     config = None
     with contextlib.suppress(ConfigError):  # `check_device_toml` reports the error
@@ -137,15 +136,6 @@ def _python() -> Iterator[Finding]:
     advice = "" if bits == 64 else "LiteRT has no 32-bit wheel: use 64-bit Raspberry Pi OS"
     yield Finding(
         "ok" if bits == 64 else "warn", f"{platform.machine()}, {bits}-bit Python", advice
-    )
-
-
-def _message_path() -> Finding:
-    if is_compiled():
-        return Finding("ok", "broker and mesh run as machine code")
-    return Finding(
-        "ok",
-        "broker and mesh run as plain Python; docs/features/raspberry-pi.md#machine-code has the faster build",
     )
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from flockmq.cli.commands.doctor.finding import Finding
 from flockmq.cli.commands.doctor.own_sensors import check_own_sensors
-from flockmq.features.hall.commands.safety_keys import missing_safety_keys
+from flockmq.features.hall.commands.safety_keys import inputs_without_sector, missing_safety_keys
 from flockmq.features.hall.commands.settings import curve_of
 from flockmq_agent.contract.payloads.hall import hall_setting
 from flockmq_agent.core.optional_names.commands import curve_warning
@@ -20,7 +20,7 @@ from flockmq_agent.fleet.settings.hall_checks import outside_problems
 from flockmq_agent.inference.local.floor_needs import floor_needs
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Sequence
 
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.tables.floor import FloorConfig
@@ -36,8 +36,8 @@ def check_safety_settings(config: Config) -> Iterator[Finding]:
         yield from _check_command(command, config)
     if floor is None:
         return
-    if moves and needs and config.model is not None:
-        yield from _check_sectors(config.model.options["inputs"])
+    if moves and all(command.curve for command in config.command):  # else the key is missing
+        yield from _check_sectors(config)
     if moves:
         curves = [curve_of(command).need for command in config.command if command.curve]
         yield from _check_body(
@@ -71,18 +71,13 @@ def _check_command(command: ModelCommandConfig, config: Config) -> Iterator[Find
         )
 
 
-def _check_sectors(inputs: Mapping[str, object]) -> Iterator[Finding]:
-    for name, sources in inputs.items():
-        listed = sources if isinstance(sources, list) else [sources]
-        if any(
-            isinstance(source, dict) and "nearest" in source and "view_deg" not in source
-            for source in listed
-        ):
-            yield Finding(
-                "warn",
-                f"inputs.{name} has no sector, so objects behind the device can displace one ahead",
-                "add range_m = 6, view_deg = 180 to nearest; write view_deg = 360 if all directions matter alike",
-            )
+def _check_sectors(config: Config) -> Iterator[Finding]:
+    for name in inputs_without_sector(config):
+        yield Finding(
+            "warn",
+            f"inputs.{name} has no sector, so objects behind the device can displace one ahead",
+            "add range_m = 6, view_deg = 180 to nearest; write view_deg = 360 if all directions matter alike",
+        )
 
 
 def _check_body(floor: FloorConfig, needs: Sequence[Need], *, is_robot: bool) -> Iterator[Finding]:

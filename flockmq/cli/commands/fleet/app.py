@@ -315,10 +315,10 @@ def remove(
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Forget a device that will not return.
+    """Remove a device that will not return from the fleet.
 
-    Deletes its retained values from the fleet; a device that is still running publishes them again.
-    If the fleet has identities, also use `flockmq fleet revoke`.
+    The status no longer lists it, and `flockmq swarm stop` no longer waits for it. Switch it off first. If the fleet
+    has certificates, also run `flockmq fleet revoke` first.
     """
     from flockmq.cli.commands.fleet.remove import remove as do_remove
 

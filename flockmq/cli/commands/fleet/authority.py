@@ -27,6 +27,7 @@ from flockmq.cli.connection.fleet_tls import FleetTls
 from flockmq.cli.output.text import count_of, print_json, print_line
 from flockmq_agent.contract.errors import ConfigError, NoDevice
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
+from flockmq_agent.contract.pending_change import PendingChange
 from flockmq_agent.core.config.addresses import parse_address
 from flockmq_agent.core.config.paths import path_exists, temporary_folder
 from flockmq_broker.api.errors import AuthorityUnusable, FlockmqError
@@ -392,11 +393,14 @@ async def _as_operator(
 
 async def _publish(directory: Path, host: str, port: int) -> tuple[str, bool]:
     """Publish through a device. Return the device's site, and whether the fleet has other sites."""
-    async with _as_operator(directory, host, port) as (client, site):
-        now_ms = wall_ms()
-        await catch_up(directory, partial(_retained, client), site, now_ms)
-        for topic, payload in values_for(directory, [site], now_ms).items():
-            await client.publish(topic, payload, retained=True)
+    advice = "repeat it with `flockmq fleet publish --via HOST`"
+    with PendingChange("the update of certificates and revocations", advice) as change:
+        async with _as_operator(directory, host, port) as (client, site):
+            now_ms = wall_ms()
+            await catch_up(directory, partial(_retained, client), site, now_ms)
+            change.is_sent = True
+            for topic, payload in values_for(directory, [site], now_ms).items():
+                await client.publish(topic, payload, retained=True)
     with Authority.at(directory, now_ms) as authority:
         return site, any(member.site not in {"", site} for member in authority.members(now_ms))
 

@@ -1,4 +1,4 @@
-"""`flockmq fleet remove`: asks a running device to delete the retained values of a decommissioned device.
+"""`flockmq fleet remove`: ends the membership of a device that will not return, and deletes its retained values.
 
 `flockmq_agent/fleet/telemetry/removal.py` selects the topics.
 """
@@ -15,6 +15,9 @@ from flockmq.cli.output.progress import waiting
 from flockmq.cli.output.text import count_of, print_json, print_line
 from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedError
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC, REMOVED_TOPIC
+from flockmq_agent.contract.members import members_in
+from flockmq_agent.contract.pending_change import PendingChange
+from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_broker.api.mqtt import FAILURE
 from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import is_id
@@ -27,40 +30,60 @@ WAIT_S: Final = 10.0
 a CPU shared with other programs."""
 
 
-class RemovalAnswer(msgspec.Struct):
+class RemovalAnswer(msgspec.Struct, omit_defaults=True):
     """The device's answer to a removal request."""
 
     device: str
     topics: int
     alive: bool
+    needs_revocation: bool = False
 
 
 async def remove(target: Target, name: str, *, as_json: bool = False) -> None:
-    """Ask a device to delete the topics, and print the result.
+    """Ask a device to end the membership of another, and print the result.
 
     Raises:
         ConfigError: `name` is not a valid id.
         NoDevice: No device answers.
-        NotAcceptedError: The device does not allow this client to remove devices.
+        NotAcceptedError: The device is still a member, or this client may not remove devices.
     """
     if not is_id(name):
         raise ConfigError(
             f"{name!r} is not a valid device id; use 1 to 32 characters of a-z, 0-9 and -"
         )
-    removed = await _request_removal(target, name)
+    with PendingChange(f"the removal of {name}", "repeat the command") as change:
+        removed = await _request_removal(target, name, change)
+        members = members_in((await fetch_retained(target, [f"flock/v1/+/status/{name}"])).retained)
     if as_json:
         print_json(removed)
-    elif removed.alive:
-        print_line(f"{name} is still running and will publish its links again; switch it off first")
-    elif removed.topics:
+    if removed.alive:
+        raise NotAcceptedError(
+            f"{name} is still running, so it is not removed; switch it off, and repeat this once `flockmq status` "
+            "no longer lists it as up"
+        )
+    if removed.needs_revocation:
+        raise NotAcceptedError(
+            f"{name} is not removed, since its certificate is still valid; first run `flockmq fleet revoke {name} "
+            "--via HOST`"
+        )
+    if name in members:
+        # Only for 0.16.0: it ends no membership in a fleet with certificates.
+        raise NotAcceptedError(
+            f"{name} still belongs to the fleet; if the fleet has certificates, revoke {name} and repeat this at a "
+            "device with release 0.17.0 or later; otherwise check that it is switched off"
+        )
+    if as_json:
+        return
+    if removed.topics:
         print_line(f"{name} is removed: {count_of(removed.topics, 'retained topic')} deleted")
     else:
         print_line(f"there are no retained values of {name}")
 
 
-async def _request_removal(target: Target, name: str) -> RemovalAnswer:
+async def _request_removal(target: Target, name: str, change: PendingChange) -> RemovalAnswer:
     async with connect(target) as client:
         await client.subscribe(REMOVED_TOPIC)
+        change.is_sent = True
         if await client.send(REMOVE_TOPIC, name.encode(), 1, retained=False) >= FAILURE:
             raise NotAcceptedError(
                 f"the device on {target} lets only operators and its own programs remove a device; use an operator's "

@@ -23,6 +23,7 @@ from flockmq.cli.output.message_line import encoded
 from flockmq.cli.output.progress import progress
 from flockmq.cli.output.text import count_of, print_line, printable
 from flockmq_agent.contract.errors import ConfigError, RecordingError
+from flockmq_agent.contract.pending_change import PendingChange
 from flockmq_broker.api.mqtt import FAILURE, reason_text
 from flockmq_broker.api.runtime import cancel_and_wait
 
@@ -129,7 +130,8 @@ async def replay(
         check_topic(prefix)
     live_data = _read_ahead(path) if prefix is None and not is_live else None
     loop = asyncio.get_running_loop()
-    with open_recording(path) as recording:
+    change = PendingChange("a part of the recording", "check with its receivers")
+    with change, open_recording(path) as recording:
         async with connect(target) as client:
             if live_data is not None and await may_have_robots(client):
                 raise ConfigError(
@@ -144,6 +146,7 @@ async def replay(
                     for due_s, message in due_times(recording.parts(), speed):
                         await asyncio.sleep(max(0, start_s + due_s - loop.time()))
                         topic = message.topic if prefix is None else f"{prefix}/{message.topic}"
+                        change.is_sent = True
                         await replayed.publish(topic, message)
                     await replayed.finish()
             finally:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 OLD_SIZE_MS: Final = 1_000
 """How long frames may have the size of an earlier request, while the device has not reported on its camera."""
 REPEAT_S: Final = 1.0
-"""The interval of the requests. Only for 0.15.0: such a device forgets a request after 3 s."""
+"""The interval of the requests. A repeated one lets this recorder's size apply once another recorder has exited."""
 
 
 class RequestedPictures:

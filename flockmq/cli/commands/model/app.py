@@ -228,9 +228,9 @@ def try_recording(
         path_option(
             "-o",
             "--out",
-            help="File to create. If its name ends in .npz, it contains the NumPy arrays inputs/NAME, labels/NAME and "
-            "time_ms, with a row for each complete run. A package adds outputs/NAME, and --against adds against/NAME. "
-            "Any other file contains one line of JSON for each run.",
+            help="File to create. If its name ends in .npz, it contains the NumPy arrays inputs/NAME, rows/NAME, "
+            "labels/NAME and time_ms, with a row for each complete run. A package adds outputs/NAME, and --against "
+            "adds against/NAME. Any other file contains one line of JSON for each run.",
         ),
     ] = None,
     label: Annotated[

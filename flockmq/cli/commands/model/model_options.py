@@ -184,6 +184,17 @@ def softmax_position(options: ModelOptions, backend: Backend) -> int:
     return at
 
 
+def _describe_possible_state(backend: Backend) -> Iterator[str]:
+    """Yield a note for each input after the first that has the shape of one of several outputs."""
+    for tensor in backend.inputs[1:] if len(backend.outputs) > 1 else ():
+        alike = [
+            each.name for each in backend.outputs if each.is_float and each.shape == tensor.shape
+        ]
+        if tensor.is_float and alike:
+            values = " or ".join(f"{name}={tensor.name}" for name in alike)
+            yield f"note: if {tensor.name} is recurrent state, feed it back by adding {values} to the option `state`"
+
+
 def describe_model_options(draft: Draft, backend: Backend) -> Iterator[str]:
     """Yield what an operator must know about a version's inputs, state and results."""
     if order := draft.options.channels:
@@ -210,6 +221,7 @@ def describe_model_options(draft: Draft, backend: Backend) -> Iterator[str]:
                 f"{tensor.name} is quantised: "
                 f"results have real numbers from {low:.3g} to {high:.3g}, not {tensor.dtype}"
             )
+    yield from _describe_possible_state(backend)
     if options.state is StateKind.CLEARED:
         yield f"the model's state is cleared before each inference; for a streaming model, add --state {KEEP}"
     if options.state is StateKind.KEPT:

@@ -14,6 +14,7 @@ from flockmq.cli.commands.model.version_notes import notes_on
 from flockmq.cli.commands.model.wait import wait_for_verdict, wait_for_version
 from flockmq.cli.output.text import count_of, print_line
 from flockmq_agent.contract.errors import ModelUnusable, NoDevice
+from flockmq_agent.contract.pending_change import OutcomeUnknown
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.models.file_digests import sha256_of
@@ -110,7 +111,14 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
                 # Another operator has published during the upload.
                 signed = _sign(draft, fleet, target, settings)
     awaits_all = settings.devices >= max(1, len(devices_with(fleet, "status")))
-    published = asyncio.run(publish_signed(signed, target, loaded.folder, watches=not awaits_all))
+    try:
+        published = asyncio.run(
+            publish_signed(signed, target, loaded.folder, watches=not awaits_all)
+        )
+    except OutcomeUnknown as error:
+        published = _await_confirmations(error, signed, target, settings.devices, settings.wait_s)
+        published.uploaded_bytes = uploaded_bytes
+        return published
     if signed.manifest.rollout.is_urgent:
         print_line(
             f"this goes back to version {draft.version}, so no later version's inputs, classes or test cases apply"
@@ -140,6 +148,24 @@ def _wait(signed: SignedVersion, target: Target, devices: int, wait_s: float) ->
     )
     print_line(f"{count_of(running, 'device')} running it")
     return running
+
+
+def _await_confirmations(
+    doubt: OutcomeUnknown, signed: SignedVersion, target: Target, devices: int, wait_s: float
+) -> PublishResult:
+    """Wait for devices to run a version that may have been published. Raise `doubt` unless enough of them do."""
+    if not devices:
+        raise doubt
+    print_line(f"warning: {doubt}")
+    try:
+        running = _wait(signed, target, devices, wait_s)
+    except (ModelUnusable, NoDevice) as error:
+        print_line(str(error))
+        raise doubt from None
+    manifest = signed.manifest
+    return PublishResult(
+        manifest.name, manifest.site, manifest.version, manifest.counter, running=running
+    )
 
 
 def _publish_to_sites(package: Package, target: Target, settings: PublishSettings) -> PublishResult:
@@ -195,7 +221,10 @@ def rollback(
     )
     signed, fleet = prepared.earlier.signed, prepared.fleet
     notes = notes_on(signed.manifest, fleet, identity)
-    published, lines = asyncio.run(prepared.publish())
+    try:
+        published, lines = asyncio.run(prepared.publish())
+    except OutcomeUnknown as error:
+        return _await_confirmations(error, signed, target, devices, wait_s)
     for line in (*lines, *notes):
         print_line(line)
     if name in fleet.follows:

@@ -24,6 +24,7 @@ from flockmq.cli.commands.model.recorded_picture import PictureForm, RecordedPic
 from flockmq_agent.contract.errors import ConfigError, SettingError
 from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
 from flockmq_agent.contract.local_topics import CATCH_UP_TOPIC, MODEL_CAUSE, STOP_TOPIC
+from flockmq_agent.contract.payloads.floor import SEARCH_TILE_EXPIRY_S
 from flockmq_agent.contract.payloads.hall import hall_setting
 from flockmq_agent.contract.recording import CAMERA_TOPIC, CameraState
 from flockmq_agent.core.config.tables.floor import FloorConfig
@@ -33,8 +34,11 @@ from flockmq_agent.engine.results import InputRefused
 from flockmq_agent.engine.tensors.named_arrays import arrays_of, match_keys
 from flockmq_agent.fleet.settings.halls import Halls
 from flockmq_agent.fleet.settings.setting import read_setting
-from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
+from flockmq_agent.inference.local.between_poses import BetweenPoses, awaits_pose, between_poses
+from flockmq_agent.inference.local.field_inputs import ValueFields, WindowFields, make
+from flockmq_agent.inference.local.input_sources import EXAMPLE
 from flockmq_agent.inference.local.local_topics import is_new_reading
+from flockmq_agent.inference.local.search_setup import start_search
 from flockmq_agent.sensors.floor.own_claim import OwnClaim
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.world.evidence.floor_schedule import FloorSchedule
@@ -71,6 +75,8 @@ class ReplayedResult(NamedTuple):
     """Why the version gave no result."""
     picture: str = ""
     """The name of the input that is a picture."""
+    rows: Mapping[str, tuple[str | None, ...]] = {}
+    """By input with `nearest`: the id of the object in each row."""
 
     @property
     def inputs_without_picture(self) -> dict[str, Array]:
@@ -140,10 +146,15 @@ class RecordedDevice:
             self._world.floor_state.set_own_body(body.kind, body.radius_m)
         if floor := config.floor:
             self._world.floor_state.configure(floor.frame, needs_scans=floor.needs_scans)
+            self._world.floor_state.targets.remember(floor.remember)
+        state = self._world.floor_state
+        self._search = start_search(config, state) if config.model.searches else None
         for command in config.command:
             self._world.floor_state.required.add(command.age_max_ms * 1_000_000, (), -math.inf)
-        if config.keeps_lost_objects:
-            self._world.floor_state.remember_lost((), 0, reach_age_ms=config.reach_age_ms)
+        if config.keeps_lost_robots:
+            self._world.floor_state.remember_lost(
+                (), 0, reach_age_ms=config.reach_age_ms, only_bodies=not config.keeps_lost_objects
+            )
         self._poses = PoseHistory(self._floor_config, config.command)
         self._claim = OwnClaim(device)
         self._versions = [
@@ -174,6 +185,8 @@ class RecordedDevice:
         """The inputs of the streaming versions whose next inference continues their last."""
         self._received_ns = 0
         self._pose_topic = self._floor_config.pose_topic(site, device)
+        self._has_new_pose = False
+        """Whether a pose has come since the last run."""
         self._schedule: FloorSchedule | None = None
         if fields.floor is not None and not self._takes_objects:
             self._schedule = FloorSchedule(self._world, self._pose_topic)
@@ -202,6 +215,11 @@ class RecordedDevice:
         """The length of the recording so far."""
         return (self._now_ns - self._start_ns) / 1e9
 
+    @property
+    def search_s(self) -> float:
+        """For how long the model's inputs count a search; 0 if they have no places."""
+        return self._search.unsearched_s if self._search else 0.0
+
     def missing(self) -> str:
         """Describe a value that the inputs need and the recording has not had; empty if there is none."""
         return self._versions[0][0].missing(self._world.snapshot())
@@ -225,22 +243,22 @@ class RecordedDevice:
                 continue
             if has_waited:
                 has_waited = False
-                yield self._decide(self._now_ns)
+                yield from self._decide(self._now_ns)
             self._now_ns = self._now_ns or at_ns
             until_ns = min(at_ns, self._now_ns + SILENCE_MAX_NS)
             while (
                 schedule is not None and (due_ns := max(schedule.due_ns, self._now_ns)) < until_ns
             ):
-                yield self._decide(due_ns)
+                yield from self._decide(due_ns)
             self._now_ns = at_ns
             messages = [self._delivered(line) for line in batch]
             for together in [[message] for message in messages] if self._in_order else [messages]:
                 runs = self._hear(together)
                 while runs:
-                    yield self._decide(at_ns)
+                    yield from self._decide(at_ns)
                     runs = self._advance()
         if has_waited:
-            yield self._decide(self._now_ns)
+            yield from self._decide(self._now_ns)
 
     def _advance(self) -> bool:
         """Advance the sliding windows by one step if they have enough readings. Return whether any did."""
@@ -250,6 +268,8 @@ class RecordedDevice:
     def _time_to_hear_all_ms(self, start: RecordingStart) -> int:
         if start.is_whole:
             return 0
+        if self._search is not None:
+            return round(self._search.unsearched_s * 1_000)
         paths = [path for fields, _ in self._versions for path in fields.fleet_paths]
         for path in (*paths, *self._labels.paths.values()):
             if (path.combines_messages and path.argument.is_regular) or (
@@ -265,9 +285,14 @@ class RecordedDevice:
         if "device" in ids and "site" in ids:
             self.sites.add(ids["site"])
         origin = ids.get("device", "")
+        published_ns = 0
+        if line.properties and line.properties.expiry_s and classify(line.topic).name == "floor":
+            age_s = SEARCH_TILE_EXPIRY_S - line.properties.expiry_s  # that of searched ground
+            published_ns = self._now_ns - age_s * 1_000_000_000
         return Delivered(
-            origin, 0, self._clock, 0, line.topic, line.content(), line.retained, rebuild=False
-        )
+            origin, 0, self._clock, 0, line.topic, line.content(), line.retained,
+            rebuild=False, published_ns=published_ns,
+        )  # fmt: skip
 
     def _hear(self, batch: Sequence[Delivered]) -> bool:
         """Apply messages that came together. Return whether the model runs."""
@@ -374,6 +399,9 @@ class RecordedDevice:
             report = msgspec.json.decode(message.payload, type=dict[str, str])
             if message.topic == STOP_TOPIC:
                 self._blind = report.get(MODEL_CAUSE, "")
+                self._claim.stops = report
+                if self._search is not None:
+                    self._search.is_stopped = any(report.values())
             else:
                 self._world.catch_up = report.get("state", self._world.catch_up)
 
@@ -396,10 +424,24 @@ class RecordedDevice:
         self._poses.add_payload(message.payload, self._now_ns)
         own = self._claim.newest_pose(self._poses, self._world, self._now_ns)
         self._world.floor_state.set_own_pose(own)
+        self._has_new_pose = True
         if self._schedule is not None:
             self._schedule.note_pose(self._now_ns)
 
-    def _decide(self, now_ns: int) -> ModelRun:
+    def _kind_of_run(self, fields: ValueFields, backend: Backend | None) -> BetweenPoses:
+        if backend is None or self._has_new_pose:
+            return BetweenPoses.STEP
+        return between_poses(
+            fields, streams=backend.state is StateKind.KEPT, feeds_back=backend.feeds_back,
+            has_pose=bool(self._pose_topic), has_commands=self._schedule is not None and self._schedule.has_commands,
+        )  # fmt: skip
+
+    def _decide(self, now_ns: int) -> Iterator[ModelRun]:
+        """Yield a run of all versions, unless one of them waits for the next pose."""
+        skips = any(self._kind_of_run(*version) is BetweenPoses.SKIP for version in self._versions)
+        if skips and self._schedule is not None and awaits_pose(self._world, now_ns):
+            self._schedule.note_attempt(now_ns)
+            return
         decisions = []
         for fields, backend in self._versions:
             fields.look(self._world, now_ns)
@@ -408,11 +450,12 @@ class RecordedDevice:
             except InferenceError as error:
                 self._continued.discard(fields)
                 decisions.append(ReplayedResult({}, {}, error.reason))
+        self._has_new_pose = False
         if self._schedule is not None and (floor := self._versions[0][0].floor) is not None:
             self._schedule.decided(floor.basis())
         labels, lacking = self._labels.current(self._world, now_ns)
         at_s = (now_ns - self._start_ns) / 1e9
-        return ModelRun(at_s, decisions, now_ns // 1_000_000, labels, lacking)
+        yield ModelRun(at_s, decisions, now_ns // 1_000_000, labels, lacking)
 
     def _infer(self, fields: ValueFields, backend: Backend | None, now_ns: int) -> ReplayedResult:
         """Run one version. Raises InferenceError."""
@@ -438,10 +481,12 @@ class RecordedDevice:
             exported = {name: np.ravel(array) for name, array in inputs.items()}
             if picture:
                 exported[picture] = self.pictures[fields].exported(inputs[picture])
-            return ReplayedResult(exported, {}, picture=picture)
+            return ReplayedResult(exported, {}, picture=picture, rows=fields.row_ids())
         arrays = arrays_of(inputs, backend.inputs)
-        outputs = backend.step(arrays) if fields in self._continued else backend.run(arrays)
-        if backend.state is StateKind.KEPT:
+        run = self._kind_of_run(fields, backend)
+        proceed = backend.peek if run is BetweenPoses.PEEK else backend.step
+        outputs = proceed(arrays) if fields in self._continued else backend.run(arrays)
+        if backend.state is StateKind.KEPT and run is not BetweenPoses.PEEK:
             self._continued.add(fields)
         if not all(np.isfinite(array).all() for array in outputs if array.dtype.kind == "f"):
             raise OutputNotFinite("the output contains NaN or infinity")
@@ -449,6 +494,7 @@ class RecordedDevice:
             {tensor.name: array for tensor, array in zip(backend.inputs, arrays, strict=True)},
             {tensor.name: array for tensor, array in zip(backend.outputs, outputs, strict=True)},
             picture=picture,
+            rows=fields.row_ids(),
         )
 
 

@@ -65,6 +65,7 @@ class RecordingSeries:
         self._fraction_read: Callable[[], float | None] = lambda: None
         self._replayed: list[_Replayed] = []
         self._resized_from: set[tuple[int, int]] = set()
+        self._search_s = 0.0
         self.devices: set[str] = set()
         """The ids of the recorded devices."""
         self.exported_picture: RecordedPicture | None = None
@@ -127,6 +128,11 @@ class RecordingSeries:
         for replayed in self._replayed:
             if not replayed.usable_runs:
                 yield printable(f"warning: {replayed.name} adds nothing: {replayed.why_unusable}")
+        if self._search_s:
+            yield (
+                f"warning: in the first {self._search_s:g} s of a recording, the rows of places may differ from the "
+                "device's, since it lacks the earlier scans that were not yet shared, and the places that were given up"
+            )
         for height, width in sorted(self._resized_from):
             yield (
                 f"warning: the camera's frames were recorded at {width} x {height} and are resized again here, so "
@@ -168,6 +174,7 @@ class RecordingSeries:
         why = "" if usable_runs else _why_unusable(device, config, problems)
         self._replayed.append(_Replayed(name, from_s, from_s + device.seconds, usable_runs, why))
         self.devices.add(config.device)
+        self._search_s = max(self._search_s, device.search_s)
         for picture in device.pictures.values():
             if picture.resized_from:
                 self._resized_from.add(picture.resized_from)

@@ -11,16 +11,15 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq.cli.commands.model.absence import absence_in
 from flockmq.cli.output.text import printable
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.contract.local_topics import READERS_TOPIC, START_CAUSE
+from flockmq_agent.contract.local_topics import OPERATOR_CAUSE, READERS_TOPIC, START_CAUSE
+from flockmq_agent.contract.members import Member, read_member
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, Resources, decode
 from flockmq_agent.contract.payloads.problem import NOTE, READER
-from flockmq_agent.contract.payloads.resources import STOP_OFF
 from flockmq_agent.models.file_digests import sha256_of
 from flockmq_agent.models.manifest import InvalidManifestError, read_manifest, status_name
-from flockmq_agent.models.rollout.canary_selection import NOT_PROVEN
+from flockmq_agent.models.rollout.canary_selection import NOT_PROVEN, UNTRIED
 from flockmq_broker.api.security import (
     ManifestSignatureError,
     manifest_in,
@@ -58,8 +57,8 @@ class RolloutView:
         """The statuses of all models and stages, by device and name."""
         self._consumers: dict[str, Resources] = {}
         """The newest resources of each device."""
-        self._absences: dict[str, str] = {}
-        """By device: `down`, `lost`, or empty."""
+        self._members: dict[str, Member | None] = {}
+        """By device whose status has arrived; None if it has been removed."""
 
     @classmethod
     def of_retained(cls, name: str, retained: Mapping[str, bytes]) -> RolloutView:
@@ -81,7 +80,7 @@ class RolloutView:
                 if isinstance(resources := decode(kind, payload), Resources):
                     self._consumers[parse(topic)["device"]] = resources
             elif kind == "status":
-                self._absences[parse(topic)["device"]] = absence_in(payload) if payload else "down"
+                self._members[parse(topic)["device"]] = read_member(payload)
             elif kind == "model" and parse(topic)["name"] == self._name:
                 data = manifest_in(read_envelope(payload))
                 self.manifest, self.digest = read_manifest(data), sha256_of(data)
@@ -101,7 +100,8 @@ class RolloutView:
         statuses: dict[str, ModelStatus] = {}
         for (device, name), status in list(self._statuses.items()):
             runs = (status.state, status.manifest) == ("active", self.digest)
-            if name in names and not (runs and device in statuses):
+            is_member = self._members.get(device, Member()) is not None
+            if is_member and name in names and not (runs and device in statuses):
                 statuses[device] = status
         return statuses
 
@@ -122,7 +122,10 @@ class RolloutView:
         ]
 
     def warnings(self) -> Iterator[str]:
-        """Describe each consumer that the published version does not serve."""
+        """Describe each consumer that the published version does not serve, and whether it is untried."""
+        statuses = sorted(self.current_statuses().items())
+        if untried := [device for device, status in statuses if status.reason == UNTRIED]:
+            yield f"the version runs on {', '.join(untried)}, but {UNTRIED}"
         unchecked = self.unchecked()
         for device, resources in sorted(self._consumers.items()):
             if device in unchecked:
@@ -140,14 +143,11 @@ class RolloutView:
                 delays[device] = printable(f"on {device}, the version is {status.reason}")
             if status.state != "watched" or (resources := self._consumers.get(device)) is None:
                 continue
-            if resources.stop and resources.stop != STOP_OFF:
-                why = "the swarm is stopped; run `flockmq swarm go` when it is safe to drive"
+            # Only for 0.16.0: it runs no model without a permit.
+            is_held = not resources.stop_reasons.keys().isdisjoint({OPERATOR_CAUSE, START_CAUSE})
+            if is_held and resources.release.startswith("0.16."):
+                why = "robots of release 0.16.0 give none until `flockmq swarm go`; run that when it is safe to drive"
                 delays["stop"] = f"{WINDOW_WAITS}, and {why}"
-                continue
-            if why := resources.stop_reasons.get(START_CAUSE, ""):
-                delays["start"] = printable(
-                    f"{WINDOW_WAITS}; on {device}, {why}; run `flockmq swarm go` there"
-                )
                 continue
             for problem in filter(_prevents_results, resources.problems):
                 why = printable(f"{problem.what}: {problem.why}; {problem.do}")
@@ -181,18 +181,24 @@ class RolloutView:
         return {
             device: status
             for device, status in self.statuses.items()
-            if status.manifest == self.digest and not self._absences.get(device)
+            if status.manifest == self.digest and not self._absence(device)
         }
 
     def describe_device(self, device: str) -> str:
         """Say what a device does with the model."""
-        if absence := self._absences.get(device):
+        if absence := self._absence(device):
             return f"{device} is {absence}"
         if (status := self.statuses.get(device)) is None:
             return f"{device} has reported no status"
         if "unreadable" in status.refused and status.manifest != self.digest:
             return f"{device} cannot read a published version, so upgrade flockmq on it"
         return printable(f"{device}: {status.version} {status.state} {status.reason}").rstrip()
+
+    def _absence(self, device: str) -> str:
+        """Return `down`, `lost` or `removed`; empty if the device is up."""
+        if (member := self._members.get(device, Member())) is None:
+            return "removed"
+        return "" if member.state == "up" else member.state
 
     def describe_others(self) -> str:
         """Return the statuses of all devices that do not run the published version, as text."""

@@ -55,6 +55,8 @@ class JsonLines:
             "outputs": [json_values(decision.outputs) for decision in model_run.decisions],
             "problems": [decision.problem for decision in model_run.decisions],
         }
+        if rows := next((decision.rows for decision in model_run.decisions if decision.rows), None):
+            line["rows"] = rows
         if model_run.labels:
             line["labels"] = model_run.labels
         self._file.write(msgspec.json.encode(line, enc_hook=dict) + b"\n")
@@ -146,6 +148,8 @@ def _rows_of(model_run: ModelRun) -> Iterator[tuple[str, Array]]:
         else:
             is_float = array.dtype.kind == "f"
             yield f"inputs/{name}", array.astype(np.float32, copy=False) if is_float else array
+    for name, ids in first.rows.items():
+        yield f"rows/{name}", np.array([each or "" for each in ids])
     for group, decision in zip(OUTPUT_GROUPS, model_run.decisions, strict=False):
         for name, array in decision.outputs.items():
             yield f"{group}/{name}", _tensor_row(array)

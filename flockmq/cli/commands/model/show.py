@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from rich.table import Table
 
-from flockmq.cli.commands.model.absence import absence_in
 from flockmq.cli.commands.model.wait import wait_for_version
 from flockmq.cli.output.tables import console_for_tables, escaped
 from flockmq.cli.output.text import print_json, print_line, printable
 from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.contract.members import Member, read_member
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.selection import signature_text
@@ -189,8 +189,10 @@ def _read_statuses(
             continue
         if names is None or status.name in names:
             device = parse(topic)["device"]
-            absence = absence_in(fleet.retained.get(f"flock/v1/{fleet.site}/status/{device}", b""))
-            statuses.append(_device_model(device, status, absence))
+            presence = fleet.retained.get(f"flock/v1/{fleet.site}/status/{device}")
+            if (member := read_member(presence) if presence else Member()) is not None:
+                absence = "" if member.state == "up" else member.state
+                statuses.append(_device_model(device, status, absence))
     return statuses
 
 

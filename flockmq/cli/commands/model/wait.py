@@ -4,7 +4,7 @@ Manifest and statuses are retained, so none is missed. If another version is pub
 the new version. The wait ends early if a device has rejected the version and no device is still adopting it.
 
 Devices that only read the model's results check each version against their rules, commands and inputs. The wait prints
-what they find. It also says why a health window cannot begin, as in a stopped swarm.
+what they find. It also says why a health window cannot begin, as with a silent camera.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq.cli.connection.connect import connect
 from flockmq.cli.output.message_line import encoded
 from flockmq_agent.contract.errors import ConfigError, NotAcceptedError
+from flockmq_agent.contract.pending_change import PendingChange
 from flockmq_agent.contract.text.printable import one_line
 from flockmq_broker.api.mqtt import (
     FAILURE,
@@ -100,15 +101,23 @@ async def pub(
     """
     mqtt5_for = "" if properties is None else "a message with properties"
     sent = encoded(properties)
-    async with connect(target, mqtt5_for=mqtt5_for, client_id=client_id) as client:
-        number = 0
-        async for next_payload in _lines() if payload is None else _repeated(payload, repetition):
-            number += 1
-            code = await client.send(topic, next_payload, qos, retained=retained, properties=sent)
-            if code >= FAILURE:
-                which = f"line {number}" if payload is None else "the message"
-                why = one_line(client.refusal) or reason_text(code)
-                raise NotAcceptedError(f"the broker on {target} refuses {which} on {topic}: {why}")
+    with PendingChange("the message", "check with its receivers") as change:
+        async with connect(target, mqtt5_for=mqtt5_for, client_id=client_id) as client:
+            number = 0
+            async for next_payload in (
+                _lines() if payload is None else _repeated(payload, repetition)
+            ):
+                number += 1
+                change.is_sent = True
+                code = await client.send(
+                    topic, next_payload, qos, retained=retained, properties=sent
+                )
+                if code >= FAILURE:
+                    which = f"line {number}" if payload is None else "the message"
+                    why = one_line(client.refusal) or reason_text(code)
+                    raise NotAcceptedError(
+                        f"the broker on {target} refuses {which} on {topic}: {why}"
+                    )
 
 
 async def _repeated(payload: bytes, repetition: Repetition) -> AsyncIterator[bytes]:

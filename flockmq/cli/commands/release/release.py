@@ -16,6 +16,7 @@ from flockmq.cli.output.text import print_line, printable
 from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedError
 from flockmq_agent.contract.local_topics import RELEASED_TOPIC
 from flockmq_agent.contract.payloads.release import ReleaseAnswer
+from flockmq_agent.contract.pending_change import PendingChange
 from flockmq_broker.api.mqtt import FAILURE
 from flockmq_broker.api.runtime import cancel_and_wait, time_limit
 from flockmq_broker.api.topics import RELEASE_TOPIC, as_id, is_id
@@ -43,13 +44,15 @@ async def release_robot(target: Target, robot: str, *, is_everywhere: bool = Fal
     # The robot records the client id of whoever has no login.
     client_id = f"{as_id(os_user_name(), 32) or 'somebody'}-{os.getpid()}"
     answer = None
-    async with connect(target, client_id=client_id) as client:
-        await client.subscribe(RELEASED_TOPIC)
-        with suppress(TimeoutError), waiting(f"waiting for {robot}"):
-            async with time_limit(WAIT_S):
-                answer = await _ask(client, robot, "all" if is_everywhere else "now")
+    with PendingChange(f"the release of {robot}", "check with `flockmq status`") as change:
+        async with connect(target, client_id=client_id) as client:
+            await client.subscribe(RELEASED_TOPIC)
+            change.is_sent = True
+            with suppress(TimeoutError), waiting(f"waiting for {robot}"):
+                async with time_limit(WAIT_S):
+                    answer = await _ask(client, robot, "all" if is_everywhere else "now")
     if answer is None:
-        raise NoDevice(
+        raise change.unknown(
             f"the broker on {target} does not answer; choose a flockmq device with --host and --port"
         )
     if answer.problem:

@@ -23,7 +23,9 @@ def status(
     json: Json = False,
     check: Annotated[
         bool,
-        typer.Option("--check", help="Only list problems; the exit status is 1 if there are any."),
+        typer.Option(
+            "--check", help="Only list problems; the exit status is 1 if any needs attention."
+        ),
     ] = False,
     watch: Annotated[
         bool, typer.Option("--watch", help="Show devices, links, topics and latencies live.")

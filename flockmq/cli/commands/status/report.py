@@ -10,12 +10,13 @@ from flockmq.cli.connection.connect import WAIT_S, Target, decoded, first_payloa
 from flockmq.cli.output.text import print_line
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.local_topics import NODE_TOPIC, STATUS_TOPIC
+from flockmq_agent.contract.payloads.problem import ROUTINE
 from flockmq_agent.core.problems.report_problems import report_problems
 from flockmq_agent.core.reports.fields import DeviceReport
 
 
 async def status(target: Target, *, as_json: bool, only_check: bool = False) -> int:
-    """Print a device's latest report. Return the exit status: 1 if `only_check` is set and there are problems.
+    """Print a device's latest report. Return the exit status: 1 if `only_check` is set and a problem is not routine.
 
     Raises:
         NoDevice: No flockmq broker answers, or the report is another device's.
@@ -28,7 +29,8 @@ async def status(target: Target, *, as_json: bool, only_check: bool = False) -> 
         from flockmq.cli.output.tables import console_for_tables  # noqa: PLC0415 - rich takes 60 ms to import
 
         (render_problems if only_check else render)(report, console_for_tables())
-    return int(only_check and bool(report_problems(report)))
+    problems = report_problems(report) if only_check else ()
+    return int(any((problem.kind, problem.about) not in ROUTINE for problem in problems))
 
 
 async def fetch_report(target: Target) -> tuple[DeviceReport, bytes]:

@@ -476,6 +476,8 @@ def _worker_line(runtime: str, worker: WorkerStatus) -> str:
         text += f", {readings} {DROPPED.get(cause) or escaped(cause)}"
     if worker.unchanged:
         text += f"\nresults repeated for unchanged frames: {worker.unchanged}"
+    if worker.withheld:
+        text += f"\nresults withheld while the robot had no permit: {worker.withheld}"
     if worker.last_failure:
         text += f"\n[yellow]last reading without a result:[/yellow] {escaped(worker.last_failure)}"
     return text

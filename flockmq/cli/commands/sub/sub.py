@@ -15,6 +15,7 @@ from flockmq.cli.connection.connect import connect, listen
 from flockmq.cli.connection.session import CLEAN_SESSION, CommandSession
 from flockmq.cli.output.pipe import until_output_closes
 from flockmq_agent.contract.errors import NotAcceptedError
+from flockmq_agent.contract.pending_change import PendingChange
 from flockmq_broker.api.mqtt import FAILURE, reason_text
 from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import topic_matcher
@@ -83,6 +84,9 @@ async def sub(
     """
     mqtt5_for = "--retain-as-published" if selection.as_published else ""
     async with AsyncExitStack() as stack:
+        change = stack.enter_context(
+            PendingChange("the deletion of each value shown", "run the command again")
+        )
         client = await stack.enter_async_context(
             listen(target, mqtt5=True, mqtt5_for=mqtt5_for, session=session)
         )
@@ -101,6 +105,7 @@ async def sub(
             )
         if client.suback_reason:
             sys.stderr.write(f"flockmq: the broker on {target} says {client.suback_reason!r}\n")
+        change.is_sent = selection.deletes
         with suppress(TimeoutError):
             async with time_limit(selection.seconds), until_output_closes():
                 await _print_messages(client, selection, printer(form), deletes)

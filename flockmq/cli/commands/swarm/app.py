@@ -140,7 +140,7 @@ def stop(connection: ConnectionOptions, within: ConfirmWithin = CONFIRM_S) -> No
 
     It applies to every device in the site that runs a swarm folder or has a [[command]], also after a restart. A device
     that is out of reach stops once it is reached again. The command lists each robot that has not reported that its
-    motors have stopped, and then fails.
+    motors have stopped, and then fails. It also fails if it finds no robot.
     """
     from flockmq.cli.commands.swarm.stop import change_stop
 

@@ -16,6 +16,7 @@ from flockmq.cli.commands.swarm.film_check import FilmCheck
 from flockmq.cli.commands.swarm.published_options import pack_for_fleet, warn_of_edits
 from flockmq.cli.output.text import print_line
 from flockmq_agent.contract.errors import ConfigError, ModelUnusable, NoDevice
+from flockmq_agent.contract.pending_change import OutcomeUnknown
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.core.config.swarm_folder import SETTINGS
 from flockmq_agent.core.signed_documents.retained import fetch_retained
@@ -47,7 +48,7 @@ def publish_from_folder(
             return {"published": _publish_lacking(models, target, settings)}
         return {"published": [_publish(models, models.find(version), target, settings)]}
     except NoDevice as error:
-        if target.identity is not None:
+        if target.identity is not None or isinstance(error, OutcomeUnknown):
             raise
         raise NoDevice(
             f"{error}; for a swarm on this machine, copy the command that `flockmq swarm run` printed"

@@ -1,67 +1,91 @@
 """`flockmq swarm stop` and `go`: publish an order for a site's robots, and collect their confirmations.
 
 A robot confirms in its resources message, which it sends at once after a change. It counts as stopped only if its
-motors are reported to have stopped. A device that is absent does not say whether it is a robot, so it counts as one.
+motors are reported to have stopped. `flockmq_agent/contract/members.py` decides who must confirm.
+
+The confirmations are collected even if the connected device has not acknowledged the order, since it may have passed
+the order on.
 """
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from flockmq.cli.commands.model.absence import absence_in
 from flockmq.cli.connection.connect import connect
 from flockmq.cli.output.text import print_line, printable
-from flockmq_agent.contract.errors import SettingError
+from flockmq_agent.contract.errors import NoDevice, SettingError
 from flockmq_agent.contract.local_topics import MOTORS_TOPIC, START_CAUSE
+from flockmq_agent.contract.members import Member, read_member, robots_among
 from flockmq_agent.contract.messages import PayloadInvalid, Resources, decode
 from flockmq_agent.contract.payloads.resources import STOP_OFF, STOP_ON
+from flockmq_agent.contract.pending_change import OutcomeUnknown
 from flockmq_agent.core.interfaces.commissioning import STOP_SETTING
+from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
+from flockmq_agent.fleet.settings.setting import read_setting
+from flockmq_agent.fleet.settings.stop_set import means_stop
 from flockmq_broker.api.node import is_supported
-from flockmq_broker.api.runtime import time_limit
+from flockmq_broker.api.runtime import time_limit_at
+from flockmq_broker.api.security import ManifestSignatureError
 from flockmq_broker.api.topics import classify, parse
 
 if TYPE_CHECKING:
     from flockmq.cli.connection.connect import Target
+    from flockmq.cli.connection.device_client import DeviceClient
+
+_TOPICS: Final = (
+    "flock/v1/+/status/+",
+    f"flock/v1/+/device-setting/+/{STOP_SETTING}",
+    "flock/v1/+/resources/+",
+)
+"""The resources come last, so that the retained values arrive before any of them."""
 
 
 class Confirmations:
-    """What the devices of a site say about a stop, or about its end. It does no I/O."""
+    """What the robots of a site say about a stop, or about its end. It does no I/O."""
 
     def __init__(self, site: str, *, is_stop: bool) -> None:
-        self._site, self._is_stop = site, is_stop
-        self._absences: dict[str, str] = {}
-        """By device: `down`, `lost`, or empty."""
+        self.site, self._is_stop = site, is_stop
+        self._members: dict[str, Member] = {}
         self._resources: dict[str, Resources] = {}
+        self._stopped_alone: set[str] = set()
+        """The devices that have a stop of their own, which `go` does not lift."""
 
     def update(self, topic: str, payload: bytes) -> None:
-        """Take a device's status or resources."""
-        ids = parse(topic)
-        if ids.get("site") != self._site:
+        """Take a device's status, resources, or own value of the stop."""
+        ids, kind = parse(topic), classify(topic).name
+        if ids.get("site") != self.site:
             return
-        if classify(topic).name == "resources":
+        device = ids["device"]
+        if kind == "resources":
             with suppress(PayloadInvalid):
                 if isinstance(resources := decode("resources", payload), Resources):
-                    self._resources[ids["device"]] = resources
-        elif payload:
-            self._absences[ids["device"]] = absence_in(payload)
-        else:
-            self._absences.pop(ids["device"], None)
+                    self._resources[device] = resources
+                    # A removed device that has returned may not have published its status yet.
+                    self._members.setdefault(device, Member())
+        elif kind == "device-setting":
+            self._stopped_alone.discard(device)
+            with suppress(SettingError, ManifestSignatureError):
+                if means_stop(read_setting(read_document(None, topic, payload).data).read()):
+                    self._stopped_alone.add(device)
+        elif (member := read_member(payload)) is not None:
+            self._members[device] = member
+        elif device not in self._resources:
+            self._members.pop(device, None)
 
     def is_complete(self) -> bool:
-        """Return whether waiting would change nothing. The retained statuses arrive before any resources."""
-        live = (device for device, absence in self._absences.items() if not absence)
+        """Return whether waiting would change nothing."""
+        live = (robot for robot in self._robots() if self._members[robot].state == "up")
         return bool(self._resources) and all(map(self._has_answered, live))
 
     def confirmed(self) -> list[str]:
         """Return the robots whose motors have stopped; after `go`, those that no operator holds any more."""
-        robots = (
-            device
-            for device, its in self._resources.items()
-            if its.stop and not its.awaits_first_agent
-        )
-        return sorted(device for device in robots if not self._why_unconfirmed(device))
+        others = {*self.unconfirmed(), *self.without_agent()}
+        return [
+            robot for robot in self._robots() if robot not in others and self._resources[robot].stop
+        ]
 
     def without_agent(self) -> list[str]:
         """Return the rovers that have the stop, and have never had an agent that could have started their motors."""
@@ -71,91 +95,159 @@ class Confirmations:
         )
 
     def unconfirmed(self) -> dict[str, str]:
-        """Return why each other device that may be a robot has not confirmed."""
-        devices = sorted(self._absences.keys() | self._resources.keys())
-        return {device: why for device in devices if (why := self._why_unconfirmed(device))}
+        """Return why each other robot has not confirmed, and what to do about it."""
+        return {robot: why for robot in self._robots() if (why := self._why_unconfirmed(robot))}
 
-    def _has_answered(self, device: str) -> bool:
-        """Return whether a device has said all that it is going to say."""
-        if (resources := self._resources.get(device)) is None:
+    def _robots(self) -> list[str]:
+        """Return the robots, and the devices whose release is too old to say whether they are."""
+        too_old = (name for name, its in self._resources.items() if not is_supported(its.release))
+        return sorted({*robots_among(self._members, self._resources), *too_old})
+
+    def _has_answered(self, robot: str) -> bool:
+        """Return whether a robot has said all that it is going to say."""
+        if (resources := self._resources.get(robot)) is None:
             return False
+        if not is_supported(resources.release):
+            return True
         if self._is_stop:
-            return resources.stop in {"", STOP_ON} or resources.awaits_first_agent
-        return resources.stop in {"", STOP_OFF} and START_CAUSE not in resources.stop_reasons
+            return resources.stop == STOP_ON or resources.awaits_first_agent
+        return robot in self._stopped_alone or _has_resumed(resources)
 
-    def _why_unconfirmed(self, device: str) -> str:
-        resources = self._resources.get(device)
-        if resources is not None and self._has_answered(device):
-            return _release_problem(resources) if self._is_stop else ""
-        if absence := self._absences.get(device):
-            return f"it is {absence}, and will get the change when it returns"
-        if resources is None:
-            return "it does not answer, and will get the change once it can be reached"
-        if not self._is_stop:
+    def _why_unconfirmed(self, robot: str) -> str:
+        member, resources = self._members[robot], self._resources.get(robot)
+        if resources is None or (member.state != "up" and not self._has_answered(robot)):
+            return _why_absent(robot, member, is_stop=self._is_stop)
+        if not is_supported(resources.release):
+            release = printable(resources.release) or "0.1.0"
+            too_old = f"its release {release} does not support this command; if it is a robot, stop it by hand"
+            return too_old if self._is_stop else ""
+        if self._is_stop:
+            return "" if self._has_answered(robot) else _why_not_stopped(resources)
+        if robot in self._stopped_alone:
             return (
-                "it is still stopped; run `flockmq swarm go` again, since it may have had a stop that this one has not "
-                f"seen; if that does not help, see `flockmq status` and `flockmq setting show {STOP_SETTING}`"
+                "it has a stop of its own, which `go` does not lift; run "
+                f"`flockmq setting set {STOP_SETTING} null --device {robot}`"
             )
-        if resources.stop == STOP_OFF:
-            return "it may still be moving; check with `flockmq status` whether it has refused the stop"
-        if resources.commands:
-            values = ", ".join(
-                f"{each.value:g} on {printable(each.topic)}" for each in resources.commands
-            )
-            return (
-                f"it has the stop and publishes {values}, but its controllers or its agent have not all reported on "
-                f"{MOTORS_TOPIC} that the motors have stopped"
-            )
-        return (
-            "it has the stop, but its agent has not reported that the motors have stopped, so they may still be "
-            "running; check that the agent runs, does not hang, and calls `await control.obey(mqtt)`"
+        return "" if _has_resumed(resources) else _why_not_resumed(resources)
+
+
+def _has_resumed(resources: Resources) -> bool:
+    return resources.stop == STOP_OFF and START_CAUSE not in resources.stop_reasons
+
+
+def _why_absent(robot: str, member: Member, *, is_stop: bool) -> str:
+    why = "it does not answer" if member.state == "up" else f"it is {member.state}"
+    if member.robot is None:
+        why += ", and may be a robot"
+    if not is_stop:
+        do = "run `flockmq swarm go` again once it is back"
+    elif member.state == "down":
+        do = "check that it is not moving"
+    else:
+        do = "it may still be moving, so stop it by hand"
+    return f"{why}; {do}; if it will not return, run `flockmq fleet remove {robot}`"
+
+
+def _why_not_stopped(resources: Resources) -> str:
+    if resources.stop in {"", STOP_OFF}:
+        return "it may still be moving, so stop it by hand; `flockmq status` shows whether it has refused the stop"
+    if resources.commands:
+        values = ", ".join(
+            f"{each.value:g} on {printable(each.topic)}" for each in resources.commands
         )
+        return (
+            f"it has the stop and publishes {values}, but its controllers or its agent have not all reported on "
+            f"{MOTORS_TOPIC} that the motors have stopped; check them, and stop it by hand if it moves"
+        )
+    return (
+        "it has the stop, but its agent has not reported that the motors have stopped, so they may still be "
+        "running; check that the agent runs and does not hang, and that one with its own MQTT client calls "
+        "`await control.obey(mqtt)`"
+    )
 
 
-def _release_problem(resources: Resources) -> str:
-    """Return why the release of a device that has answered leaves open whether it has stopped; empty if it does not."""
-    release = printable(resources.release) or "0.1.0"
-    if not is_supported(resources.release):
-        return f"its release {release} does not support this command; if it is a robot, stop it by hand"
-    # Only for 0.15.0: it takes a subscriber for obedience, and stops commands only in a swarm.
-    if release.startswith("0.15.") and resources.stop:
-        return f"it has the stop, but its release {release} cannot tell whether the motors have stopped"
-    if resources.commands and not resources.stop:
-        return f"its release {release} does not stop a [[command]]; stop it by hand"
-    return ""
+def _why_not_resumed(resources: Resources) -> str:
+    if why := resources.stop_reasons.get(START_CAUSE):
+        return f"{printable(why)}; run `flockmq swarm go` again, and see `flockmq status` if that does not help"
+    return (
+        "it is still stopped; run `flockmq swarm go` again, since it may have had a stop that this one has not "
+        f"seen; if that does not help, see `flockmq status` and `flockmq setting show {STOP_SETTING}`"
+    )
 
 
 async def change_stop(target: Target, wait_s: float, *, is_stop: bool) -> None:
-    """Stop the robots of the connected device's site, or let them go on, and print which have confirmed it.
+    """Stop the robots of the connected device's site, or let them resume, and print which have confirmed it.
 
     Raises:
-        SettingError: A device has not confirmed the change, which stays in force; or no device is a robot.
-        FlockmqError: The setting was not published.
+        SettingError: A robot has not confirmed the change, which stays in force; or a stop has found no robot.
+        OutcomeUnknown: The order was sent, but the device has not acknowledged it and not all robots have confirmed
+            it, or the device has stopped answering.
+        FlockmqError: The order was not sent, or was refused.
     """
-    async with connect(target) as client:
-        for kind in "status", "resources":
-            await client.subscribe(f"flock/v1/+/{kind}/+")
-        change = SettingChange(STOP_SETTING, "true" if is_stop else "null")
+    answers, doubt, interruption = None, None, None
+    try:
+        async with connect(target) as client:
+            await client.subscribe(*_TOPICS)
+            site, doubt = await _send_order(target, is_stop=is_stop)
+            answers = Confirmations(site, is_stop=is_stop)
+            until_s = asyncio.get_running_loop().time() + wait_s
+            await _collect(client, answers, until_s)
+    except NoDevice:
+        if answers is None:
+            raise
+        try:  # a device with a full disk drops connections, but accepts new ones
+            async with connect(target) as client:
+                await client.subscribe(*_TOPICS)
+                await _collect(client, answers, until_s)
+        except NoDevice as error:
+            interruption = error
+    _print(answers, is_stop=is_stop)
+    unconfirmed = ", ".join(answers.unconfirmed())
+    has_robots = bool(unconfirmed or answers.confirmed() or answers.without_agent())
+    if interruption or (doubt and (unconfirmed or not has_robots)):
+        why = interruption or f"it is not confirmed by {unconfirmed or 'any robot'}"
+        risk = "robots may still be moving" if is_stop else "robots may have resumed"
+        raise OutcomeUnknown(
+            f"the outcome is unknown, and {risk}: the order was sent, but {why}; repeat the command at another device"
+        )
+    if unconfirmed:
+        raise SettingError(f"not confirmed by {unconfirmed}; the change stays in force")
+    if is_stop and not has_robots:
+        raise SettingError(
+            f"no device of site {answers.site} runs a swarm folder or has a [[command]], so no robot has confirmed "
+            "the stop; it stays in force for robots that join"
+        )
+
+
+async def _send_order(target: Target, *, is_stop: bool) -> tuple[str, OutcomeUnknown | None]:
+    """Publish the order, and print the outcome. Return the site, and the error if the outcome is unknown."""
+    change = SettingChange(STOP_SETTING, "true" if is_stop else "null")
+    done = "set" if is_stop else "lifted"
+    try:
         site = (await publish_setting(target, change)).site
-        print_line(f"the stop of site {site} is {'set' if is_stop else 'lifted'}")
-        answers = Confirmations(site, is_stop=is_stop)
-        with suppress(TimeoutError):
-            async with time_limit(wait_s):
-                async for message in client.messages:
-                    answers.update(message.topic, message.payload)
-                    if answers.is_complete():
-                        break
+    except OutcomeUnknown as doubt:
+        print_line(f"warning: {doubt}")
+        print_line(f"the stop of site {doubt.site} may have been {done}; waiting for the robots")
+        return doubt.site, doubt
+    print_line(f"the stop of site {site} is {done}")
+    return site, None
+
+
+async def _collect(client: DeviceClient, answers: Confirmations, until_s: float) -> None:
+    with suppress(TimeoutError):
+        async with time_limit_at(until_s):
+            async for message in client.messages:
+                answers.update(message.topic, message.payload)
+                if answers.is_complete():
+                    break
+
+
+def _print(answers: Confirmations, *, is_stop: bool) -> None:
     if confirmed := answers.confirmed():
         print_line(f"{'stopped' if is_stop else 'resumed'}: {', '.join(confirmed)}")
     if without_agent := answers.without_agent():
         print_line(
             f"no agent has ever run on {', '.join(without_agent)}; the stop applies when one starts"
         )
-    for device, why in (unconfirmed := answers.unconfirmed()).items():
-        print_line(f"{device} has not confirmed: {why}")
-    if unconfirmed:
-        raise SettingError(f"not confirmed by {', '.join(unconfirmed)}; the change stays in force")
-    if is_stop and not (confirmed or without_agent):
-        raise SettingError(
-            f"no device of site {site} runs a swarm folder or has a [[command]], so nothing was stopped"
-        )
+    for robot, why in answers.unconfirmed().items():
+        print_line(f"{robot} has not confirmed: {why}")

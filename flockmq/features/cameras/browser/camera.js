@@ -65,8 +65,8 @@ export class CameraDialog {
     const view = new CameraView(camera, camera.own ? EVERY_MS.own : EVERY_MS.other);
     const editor = new Editor(view, (made) => this.update(made));
     let loaded = "";
-    view.onFrame = ({ geometry, objects }) => {
-      write(this.about, tally(objects.filter(({ lost }) => !lost).map(({ kind }) => kind)) || "nothing in sight");
+    view.onFrame = ({ geometry, objects, fault }) => {
+      write(this.about, tally(objects.filter(({ lost }) => !lost).map(({ kind }) => kind)) || (fault ? "" : "nothing in sight"));
       this.saving.show(view.seen);
       this.calibrating.show(view.seen);
       write(this.files, view.seen.config_files);

@@ -37,7 +37,7 @@ State: TypeAlias = Literal["opening", "delivering", "away"]
 
 PAUSE_S: Final = 0.5
 """Initial back-off before a source is reopened; doubles each time. Covers a short network failure."""
-PAUSE_MAX_S: Final = 15.0
+PAUSE_MAX_S: Final = 4.0
 """Maximum back-off, and so the longest wait for a frame after a camera is plugged in. An estimate."""
 HANG_S: Final = 45.0
 """Time after which a blocked driver counts as hung: more than twice the timeout for opening a stream (`opencv.py`)."""

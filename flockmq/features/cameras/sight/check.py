@@ -1,8 +1,8 @@
 """Decides for each frame which ground its camera sees. A fault ends coverage, but removes no detection.
 
 A sudden fault counts from its first frame, which already lacks the people. A camera without a calibration claims no
-ground, and may be meant to pan or to stand in a dark shop. Its readings go on, and its fault is only a note,
-unless a model or a command requires it (`blindness.py`). This module does no I/O.
+ground, and may be meant to pan or to stand in a dark shop. Its fault is only a note, unless a model or a command
+requires it (`blindness.py`), and its readings pause only while it is frozen or dark. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import msgspec
 import numpy as np
 
 from flockmq.features.cameras.sight.faults import (
+    DARK,
     EXAMINE_NS,
     FROZEN,
     PARTLY_HIDDEN,
@@ -80,6 +81,8 @@ class SightCheck:
         """Why the camera sees no ground at all."""
         self.is_old = False
         """Whether the last frame only repeats a snapshot that is renewed slowly."""
+        self._is_frozen = False
+        """Whether the last frame is frozen. `fault` may name another of its faults."""
         self._views = views
         self._checked_ns = self._fault_ns = 0
         self._picture_fault: Fault | None = None
@@ -118,7 +121,8 @@ class SightCheck:
         options = self._options
         of_stream = stream_fault(frame, options.repeat_max_ms, options.deadline_ms)
         is_repeated = frame.pause_ms >= FROZEN_MS and not frame.is_stamped
-        self.is_old = options.is_placed and is_repeated and of_stream is not FROZEN
+        self._is_frozen = of_stream is FROZEN
+        self.is_old = options.is_placed and is_repeated and not self._is_frozen
         if fault := self._picture_fault or of_stream:
             self.fault, self._fault_ns = fault, now_ns
         elif now_ns - self._fault_ns >= RECOVERY_NS:
@@ -130,13 +134,20 @@ class SightCheck:
         return Observation(now_ns, None, floor=FloorScan(detections=(), is_whole=False))
 
     def credible(
-        self, observations: list[Observation], floor: FloorView | None
+        self,
+        observations: list[Observation],
+        floor: FloorView | None,
+        *,
+        finds_objects: bool = False,
     ) -> list[Observation]:
         """Return the last frame's observations without the ground that it does not show.
 
-        A count says that nobody else is there, so a fault or a hidden zone ends the readings too.
+        A count says that nobody else is there, so a fault or a hidden zone ends the readings too. A camera
+        without a calibration still counts in the dark while it `finds_objects`, such as a person in a lit doorway.
         """
         if floor is None or (scan := observations[0].floor) is None:
+            if self._is_frozen or (self.fault is DARK and not finds_objects):
+                return [first._replace(reading=None) for first in observations[:1]]
             return observations
         first, *others = observations
         if self.fault is None:

@@ -76,6 +76,7 @@ function pastFleet(fleet, device, { topic, value, why, scene }) {
     observers: section(observers),
     places: section(scene.pose ? [{ name: device, pose: scene.pose, fixed: false }] : []),
     zones: section(scene.zones),
+    searched: new Map(),
     states: new Map([device, ...observers.map(({ name }) => name.split("/")[0])].map((name) => [name, "up"])),
     commands: new Map([[device, [{ topic, value, why }]]]),
     more: { objects: scene.more_objects },

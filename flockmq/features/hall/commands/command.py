@@ -21,8 +21,10 @@ from flockmq.features.hall.decision.decide import CommandDecision, Memory, Resul
 from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.contract.payloads.problem import TEXT_CHARACTERS_MAX
 from flockmq_agent.core.optional_names.commands import VALUE
+from flockmq_agent.world.evidence.deadline import Deadline
 from flockmq_agent.world.evidence.floor_basis import FloorBasis
 from flockmq_agent.world.evidence.required_sources import Requires
+from flockmq_broker.api.runtime import reason_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -53,6 +55,7 @@ class Command:
     Attributes:
         decision: The decision in force.
         origin: What the newest result rests on.
+        before_deciding: Called before each decision. It may call `hold`.
         on_publish: Called with each value that has been published.
         on_switch: Called when the fallback becomes active, changes, or stops being active.
     """
@@ -76,6 +79,7 @@ class Command:
             config.watched.range_m if config.watched else -math.inf,
         )
         self.origin: Origin | None = None
+        self.before_deciding: Callable[[], None] = lambda: None
         self.on_publish: list[Callable[[float], None]] = []
         self.on_switch: Callable[[], None] = lambda: None
         self.lapses = Lapses()
@@ -172,6 +176,22 @@ class Command:
         self._update(self.decision.memory.released(self.settings, time.monotonic_ns()))
 
     def _decided(self, memory: Memory, now_ns: int) -> CommandDecision:
+        """Decide, unless the command is held. A bug holds it too, since it may hide what is in the way."""
+        try:
+            decision, why = self._by_evidence(memory, now_ns), self.held_by
+        except Exception as error:  # noqa: BLE001 - a stop must get through, and the timer must keep running
+            why = self.held_by or f"a bug prevents its decision: {reason_of(error)}"
+            start = Memory.at_start(self.settings, now_ns)
+            decision = CommandDecision(start.value, start.value, Deadline.missing(why), why, start)
+        if not why:
+            return decision
+        safest = self.settings.safest
+        return decision._replace(
+            value=safest, fallback=safest, why=why, step_ns=math.inf,
+            memory=decision.memory._replace(value=safest),
+        )  # fmt: skip
+
+    def _by_evidence(self, memory: Memory, now_ns: int) -> CommandDecision:
         """Decide on the floor that the result has read, or on the present one."""
         world, basis = self._world, self.origin.basis if self.origin else None
         if basis is None or self._result.value is None:
@@ -184,18 +204,12 @@ class Command:
             )
         named = self._requires.sources(basis, now_ns)
         ground = self._checked[1] if self._checked and self._checked[0] is basis else None
-        decision = decide(self.settings, memory, basis, named, self._result, now_ns, ground)
-        if not self.held_by:
-            return decision
-        safest = self.settings.safest
-        return decision._replace(
-            value=safest, fallback=safest, why=self.held_by, step_ns=math.inf,
-            memory=decision.memory._replace(value=safest),
-        )  # fmt: skip
+        return decide(self.settings, memory, basis, named, self._result, now_ns, ground)
 
     def _update(self, memory: Memory, *, is_result: bool = False) -> None:
         if self._timer is None:
             return
+        self.before_deciding()
         before, now_ns = self.decision, time.monotonic_ns()
         decision = self._decided(memory, now_ns)
         # Deciding takes long on a busy device, so the deadline may have passed meanwhile.

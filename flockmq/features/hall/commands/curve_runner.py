@@ -22,17 +22,16 @@ if TYPE_CHECKING:
 class CurveRunner:
     """Connects one command with a curve to the world, and declares the ground that it needs.
 
-    A curve requires its device's own observers, unless `watched` lets any observer cover its ground.
+    A curve requires its device's own observers, unless `watched` lets any observer cover its ground. It always requires
+    its device's agents that report obstacles, since those cover no ground.
     """
 
     def __init__(
         self, command: Command, world: World, sensors: OwnSensors, blind_cameras: Mapping[str, str]
     ) -> None:
-        self._own: OwnSources | None = None
-        if command.settings.watched is None:
-            self._own = OwnSources(
-                sensors, world, blind_cameras, lambda _, ms: f"age_max_ms = {ms} in [[command]]"
-            )
+        self._own = OwnSources(
+            sensors, world, blind_cameras, lambda _, ms: f"age_max_ms = {ms} in [[command]]"
+        )
         self._command, self._world = command, world
         self._curve = curve_of(command.config)
         self.trigger = FloorTrigger(world, self.run_once)
@@ -49,7 +48,10 @@ class CurveRunner:
             why = basis.moments[curve.need].explain(curve.field)
             self._command.on_failure(f"the curve has no input: {why}")
         else:
-            deadlines = list(self._own.of_observers([curve.need], now_ns)) if self._own else []
+            if self._command.settings.watched is None:
+                deadlines = list(self._own.of_observers([curve.need], now_ns))
+            else:
+                deadlines = list(self._own.of_reporters())
             lacks = next((one.why for one in deadlines if one.has_passed(now_ns)), "")
             inputs = {curve.input_name: [float(input_value)]}
             origin = Origin(now_ns, now_ns, basis, lacks=lacks, inputs=inputs)

@@ -37,6 +37,7 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
     BatchEvent,
     CommandPublishedEvent,
+    MotionEvent,
     NoResultEvent,
     Origin,
     ReleasedEvent,
@@ -115,6 +116,7 @@ class CommandsPart(Part):
             )
             self._pausers += [pauser] if pauser else []
             self._problems.append(problems)
+            command.before_deciding = partial(self._emit, MotionEvent())
             command.on_switch = self._switched.set
             command.on_publish.append(partial(_note_problems, problems))
             command.on_publish.append(partial(self._tell_history, command, pauser))

@@ -16,6 +16,8 @@ from flockmq_agent.world.evidence.floor_basis import NEAR_M, oldest_scan
 from flockmq_agent.world.floor.coverage import may_hide, may_see
 from flockmq_agent.world.floor.ground import Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.places import PLACE_KIND
+from flockmq_agent.world.floor.plan_points import PLAN_KINDS
 from flockmq_agent.world.floor.walking import ways_from
 from flockmq_agent.world.values.floor_values import NO_POSE
 
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.evidence.deadline import NamedSources
     from flockmq_agent.world.evidence.floor_basis import FloorBasis
     from flockmq_agent.world.floor.ground import Ground, Need
+    from flockmq_agent.world.floor.hall import Hall
     from flockmq_agent.world.values.floor_values import FloorMoment
 
 BESIDE: Final = Sector(1.0, 180)
@@ -113,7 +116,7 @@ def _blindness(need: Need, moment: FloorMoment, ground: Ground) -> Iterator[str]
             yield moment.why_unwatched(zone, kind_of_zone)
     for observer in floor.observers_near(ground.circle):
         if observer.report.unplaced and any(may_hide(observer, ground, kind) for kind in kinds):
-            yield f"{observer.name} detects something that it cannot place"
+            yield f"{observer.name} detects something that it cannot place or classify"
     if is_told or not floor.dark:
         return
     # Ground that a fixed observer has covered is still needed after its failure.
@@ -130,7 +133,7 @@ def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns:
     if moment.pose is None:
         return OfGround([Deadline.missing(NO_POSE)])
     floor = moment.floor
-    scanned_kinds, object_kinds = _watched_kinds(watched, basis.moments)
+    scanned_kinds, object_kinds = _watched_kinds(watched, basis.moments, floor.hall)
 
     # With `reach`, ground whose scan is too old is merely unwatched.
     since_ns = now_ns - settings.age_ns + LEASE_NS_MIN if watched.reach else -math.inf
@@ -159,14 +162,18 @@ def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns:
     return OfGround([gap.deadline for gap in gaps if gap.way_m <= needed_m] + deadlines)
 
 
-def _watched_kinds(watched: Watched, needs: Collection[Need]) -> tuple[list[str], frozenset[str]]:
+def _watched_kinds(
+    watched: Watched, needs: Collection[Need], hall: Hall
+) -> tuple[list[str], frozenset[str]]:
     """Return the kinds for which the sector must be scanned, and those whose objects on it must be recent.
 
     Among the first, the empty text stands for all kinds. The second are empty for all kinds.
     """
     around = [need for need in needs if isinstance(need.where, Sector)]
     read = frozenset([kind for need in around or needs for kind in need.kinds or [""]] or [""])
-    scanned = watched.kinds or read
+    # Without a floor plan, only a sensor can report a class such as `wall`.
+    of_plan = frozenset() if hall.is_open else PLAN_KINDS | {PLACE_KIND}
+    scanned = watched.kinds or read - of_plan or frozenset([""])
     recent = scanned | read if around else scanned
     return sorted(scanned), frozenset() if "" in recent else recent
 
@@ -225,7 +232,7 @@ def _explain(moment: FloorMoment, ground: Ground, kinds: Collection[str]) -> str
         return "; the floor plan awaits confirmation, since the operator who saved it is revoked"
     for observer in moment.floor.observers_near(ground.circle):
         if observer.report.unplaced is not None:
-            return f"; {observer.name} detects something that it cannot place"
+            return f"; {observer.name} detects something that it cannot place or classify"
         if observer.report.ambiguity is not None:
             return f"; {observer.name} sends the ambiguous key {observer.report.ambiguity.key}"
         if observer.kinds and set(kinds).isdisjoint(observer.kinds) and may_see(observer, ground):

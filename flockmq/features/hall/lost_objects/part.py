@@ -15,11 +15,15 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.core.config.short_forms import INPUTS_FACTORY
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReleasedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.inference.local.floor_needs import floor_needs
 from flockmq_agent.world.floor.cautious import detected_place
+from flockmq_agent.world.floor.ground import EVERYWHERE, Need
 from flockmq_agent.world.floor.lost import LostTrack
+from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_broker.api.runtime import StoredValue
 
 if TYPE_CHECKING:
@@ -27,6 +31,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_broker.api.topics import Delivered
 
 FILE: Final = "lost-objects.json"
 SAVE_S: Final = 1.0
@@ -41,19 +46,30 @@ LASTS_S: Final = 10.0
 
 
 class LostObjectsPart(Part):
-    """The lost objects of a device that has a command with `safe`, or a rule about the floor."""
+    """The lost objects of a device that has a command with `safe`, or a rule about the floor.
+
+    Any other robot that a model moves keeps only the bodies of lost robots.
+    """
 
     def __init__(self, context: PartContext) -> None:
         self._floor, self._device = context.world.floor_state, context.local_device.device
+        self._world = context.world
         self._is_robot = bool(context.config.floor and context.config.floor.pose_reading)
         path = Path(context.config.state) / FILE
         self._file = StoredValue(path, list[LostTrack], [], "lost objects are forgotten")
         self._lost = self._floor.remember_lost(
-            self._file.stored, time.monotonic_ns(), reach_age_ms=context.config.reach_age_ms
+            self._file.stored,
+            time.monotonic_ns(),
+            reach_age_ms=context.config.reach_age_ms,
+            only_bodies=not context.config.keeps_lost_objects,
         )
+        if context.config.model_moves_robot:  # a robot may be lost before the model's first run
+            self._floor.needs.update(floor_needs(context.config))
+            if context.config.model and context.config.model.features != INPUTS_FACTORY:
+                self._floor.needs.add(Need("", EVERYWHERE, frozenset()))  # it may read anything
 
     def listens(self) -> Listeners:
-        return {ReleasedEvent: self._on_release}
+        return {ReleasedEvent: self._on_release, "status": self._on_status}
 
     def runs(self) -> PartTasks:
         return {"lost objects": self._keep_saving}
@@ -72,10 +88,14 @@ class LostObjectsPart(Part):
             release = f"check the place and run `flockmq release {self._device}`"
             if self._is_robot and not (checked and checked.has(lost_object)):
                 release = f"check all such places and run `flockmq release {self._device} --all`"
+            source = lost_object.observer
+            why = f"{source} saw it there last, and no longer sees that place"
+            if lost_object.sensor == POSE_REPORT:
+                source = lost_object.device
+                why = f"that is the last pose that {source} has reported"
             yield ProblemFinding(
-                "lost_object", f"a {lost_object.track.kind} is assumed to be still at {place}",
-                f"{lost_object.observer} saw it there last, and no longer sees that place",
-                f"restore {lost_object.observer}; or {release}",
+                "lost_object", f"a {lost_object.track.kind} is assumed to be still at {place}", why,
+                f"restore {source}; or {release}",
                 about=f"{lost_object.track.object} at {place}", after_s=LASTS_S,
             )  # fmt: skip
 
@@ -84,6 +104,10 @@ class LostObjectsPart(Part):
             self._floor.release_lost()
         elif checked := self._floor.checked(time.monotonic_ns()):
             self._floor.release_lost(checked)
+
+    def _on_status(self, message: Delivered, _: object) -> None:
+        if (device := message.topic.rpartition("/")[2]) not in self._world.snapshot().members:
+            self._floor.forget_robot(device)
 
     async def _keep_saving(self) -> None:
         standing: list[LostTrack] = []

@@ -54,7 +54,7 @@ class ReleasePart(Part):
         config = context.config
         self._node, self._calls, self._emit = context.node, context.calls, context.parts.emit
         self._floor = context.world.floor_state
-        self._can_be_blocked = bool(config.command) or config.keeps_lost_objects
+        self._can_be_blocked = bool(config.command) or config.keeps_lost_robots
         self._waiting: asyncio.Queue[tuple[str, _Call]] = asyncio.Queue(WAITING_MAX)
         self._last_ignored: tuple[str, bytes] | None = None
 
@@ -127,7 +127,7 @@ class ReleasePart(Part):
         device = self._node.device
         if not self._can_be_blocked:
             return ReleaseAnswer(
-                device, f"{device} has no command and no rule about the floor; name the robot"
+                device, f"{device} has no command and keeps no lost objects; name the robot"
             )
         logger.info("%s: released by %s", device, call.by)
         self._emit(ReleasedEvent(call.by, call.is_everywhere))

@@ -7,6 +7,7 @@ live             the live feed: one stream of changes for all open pages
 fleet_view       the fleet as records for the browser, with change detection
 floor_records    the records of the map
 map_objects      the objects of the map, from update to update
+searched_ground  the map's record of the searched ground
 steps            long work in short slices
 commands         the records of the devices' commands
 plan             the floor plan below the map

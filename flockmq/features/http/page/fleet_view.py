@@ -16,13 +16,13 @@ from flockmq.features.http.page.commands import command_records
 from flockmq.features.http.page.limits import LIVE_NS, OBSTACLES_MAX, QUIET_S, SHARED_MAX
 from flockmq.features.http.page.results import result_record
 from flockmq.features.http.page.shared_state import shared_record
-from flockmq_agent.contract.payloads.resources import STOP_ON, STOP_UNHEARD
+from flockmq_agent.contract.local_topics import MOTORS_CAUSE
 from flockmq_agent.core.interfaces.sensor import silent_sensors
 from flockmq_agent.world.kinds.registry import NAMED_KINDS
 from flockmq_agent.world.summaries.agreement import AgreementCheck
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from flockmq.features.http.page.steps import Steps
     from flockmq_agent.contract.messages import Inference, Link, Model, ModelStatus, Resources
@@ -35,6 +35,12 @@ Changes: TypeAlias = "dict[str, dict[str, Any]]"
 
 CLOCK_OFF_MS: Final = 10_000
 """Clock offset above which a device's clock is reported as wrong. Resources messages may be in transit this long."""
+
+_PROCESSORS: Final = {
+    "ai_edge_litert": "CPU, LiteRT",
+    "tflite_runtime": "CPU, TFLite Runtime",
+    "onnxruntime": "CPU, ONNX Runtime",
+}
 
 
 class ViewSection(Generic[KeyT, ValueT]):
@@ -117,6 +123,7 @@ class FleetView:
             "zones": ViewSection(floor_records.zone_record),
             "halls": ViewSection(floor_records.hall_record),
             "scanned": ViewSection(floor_records.scanned_record),
+            "searched": ViewSection(floor_records.searched_record),
             "places": ViewSection(floor_records.place_record),
             "agreement": ViewSection(_unchanged),
             "commands": ViewSection(_unchanged),
@@ -227,35 +234,42 @@ class FleetView:
             "mb": round(resources.rss_mb),
             "lag": round(resources.loop_lag_ms),
             "release": resources.release,
-            "runtime": resources.runtime,
+            "runsOn": runs_on(
+                resources.runtime, () if resources.other_models else resources.accelerators
+            ),
         }
         if resources.temperature_c is not None:
             record["celsius"] = round(resources.temperature_c)
         if resources.battery_percent is not None:
             record["battery"] = round(resources.battery_percent)
-        if resources.accelerators:
-            record["accelerators"] = resources.accelerators
         if resources.sensors:
             record["sensors"] = resources.sensors
         if silent := silent_sensors(resources.sensors):
             record["silent"] = silent
         if resources.stop:
-            # Only for 0.15.0: it gives no reasons, and says "on" without having heard from the motors.
-            is_unproven = resources.stop == STOP_ON and not resources.stop_reasons
-            record["stop"] = STOP_UNHEARD if is_unproven else resources.stop
+            record["stop"] = resources.stop
         if resources.stop_reasons:
             record["reasons"] = list(resources.stop_reasons.values())
+        if resources.stop_reasons.keys() == {MOTORS_CAUSE}:
+            record["permitted"] = True
         if resources.serves:
             record["serves"] = [offer.name for offer in resources.serves]
         if resources.other_models:
             record["others"] = [
-                [model.name, model.runtime, model.helper, model.ms]
+                [model.name, model.helper or runs_on(model.runtime), model.ms]
                 for model in resources.other_models
             ]
         ahead_ms = resources.at_ms - self._clock_ms - heard.heard_ns / 1e6
         if abs(ahead_ms) > CLOCK_OFF_MS:
             record["ahead"] = round(ahead_ms / 1000)
         return device, record
+
+
+def runs_on(runtime: str, accelerators: Iterable[str] = ()) -> str:
+    """Return the processor and the library that the name of a runtime stands for, and any other accelerators."""
+    on_gpu = runtime.replace("onnxruntime on a GPU", "GPU, ONNX Runtime")
+    processor = "Edge TPU" if "edgetpu" in runtime else _PROCESSORS.get(runtime, on_gpu)
+    return ", ".join(filter(None, dict.fromkeys((processor, *accelerators))))
 
 
 def _unchanged(key: str, record: Any) -> tuple[str, Any]:

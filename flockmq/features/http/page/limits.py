@@ -26,6 +26,10 @@ OBSTACLES_MAX: Final = 1_000
 """Maximum number of obstacles without a place that are sent to the page; more cannot be told apart."""
 OBJECTS_MAX: Final = 20_000
 """Maximum number of objects on maps: twice a warehouse with 10,000 landmarks. Their full frame has 2.5 MB."""
+RADIUS_M_MAX: Final = 1_000.0
+"""Largest radius that the map draws. The map grows to fit it, so a larger one would hide all else (an estimate)."""
+SEARCHED_NS: Final = 1_000_000_000
+"""Interval between two looks at the searched ground. A hectare is sent whole, in 7 kB, whenever it has changed."""
 SHARED_MAX: Final = 100
 """Maximum number of counters, of sets and of tables that are sent to the page: about one screen of each."""
 ELEMENTS_SHOWN: Final = 20

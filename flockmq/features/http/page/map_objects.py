@@ -10,13 +10,16 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from flockmq.features.http.page.limits import RADIUS_M_MAX
+from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.objects import (
     SAME_PLACE_M,
     FloorObject,
     fused_objects,
-    seniority,
+    remembered_object,
 )
 from flockmq_agent.world.floor.state import stand_in_id
+from flockmq_agent.world.floor.targets import MOVED_AWAY_M, Dismissals
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -38,23 +41,27 @@ class MapObjects:
         self._landmarks: Mapping[str, tuple[Landmark, int]] = {}
         self._remembered: Objects = {}
         self._cells: dict[tuple[float, float], list[FloorObject]] = {}
-        self._crowded: set[str] = set()
-        """The landmarks that have had another one at their place."""
+        self._dismissals = Dismissals()
+        self.dismissed: set[str] = set()
+        """The ids of the dismissed landmarks."""
 
     def update(self, floor: Floor) -> Steps[tuple[Objects, Objects]]:
         """Return the objects that are in sight, and those that are only remembered."""
-        if floor.landmarks is not self._landmarks:
+        if have_changed := floor.landmarks is not self._landmarks:
             yield from self._follow(floor.landmarks)
+        if have_changed or floor.targets.dismissals is not self._dismissals:
+            self._dismissals, self.dismissed = floor.targets.dismissals, set()
+            for each in floor.dismissals.values():
+                around = Circle(each.position, MOVED_AWAY_M)
+                near = floor.landmark_index.touching(around, (each.kind,))
+                self.dismissed.update(filter(floor.is_dismissed, near))
+                yield
         frame, seen, remembered = self._frame, {}, self._remembered.copy()
         for object_id, members in floor.tracks.items():
             for fused in fused_objects(object_id, frame, members).values():
                 seen[frame, fused.id] = fused
-                for same in (fused, *self._at_place_of(fused)):
-                    remembered.pop((frame, same.id), None)
-            yield
-        for object_id in sorted(self._crowded, key=seniority):
-            if senior := remembered.get((frame, object_id)):
-                for same in self._at_place_of(senior):
+                remembered.pop((frame, fused.id), None)
+                for same in self._at_place_of(fused) if fused.id not in self._landmarks else ():
                     remembered.pop((frame, same.id), None)
             yield
         return seen, remembered
@@ -63,21 +70,14 @@ class MapObjects:
         before, self._landmarks = self._landmarks, landmarks
         for object_id in [key for key, entry in before.items() if landmarks.get(key) is not entry]:
             gone = self._remembered.pop((self._frame, object_id))
-            self._crowded.discard(object_id)
             self._cells[cell := (gone.x_m // 1, gone.y_m // 1)].remove(gone)
             if not self._cells[cell]:
                 del self._cells[cell]
             yield
         for object_id in [key for key, entry in landmarks.items() if before.get(key) is not entry]:
-            landmark, at_ns = landmarks[object_id]
-            x, y = landmark.position
-            new = FloorObject(
-                object_id, landmark.kind, self._frame, x, y, 0.0, 0.0, landmark.error_m, (), at_ns
-            )
-            for same in self._at_place_of(new):
-                self._crowded |= {object_id, same.id}
+            new = remembered_object(object_id, *landmarks[object_id])
             self._remembered[self._frame, object_id] = new
-            self._cells.setdefault((x // 1, y // 1), []).append(new)
+            self._cells.setdefault((new.x_m // 1, new.y_m // 1), []).append(new)
             yield
 
     def _at_place_of(self, floor_object: FloorObject) -> Iterator[FloorObject]:
@@ -93,7 +93,7 @@ class MapObjects:
 
 
 class ReportedObjects:
-    """Lets the page show an obstacle under the name that an agent gave it.
+    """Lets the page show an obstacle with the name and size that an agent gave it.
 
     An obstacle that an agent reports becomes an object on the map. That object's id is a hash, which means nothing to
     a person. This class maps the hash back to the reports.
@@ -126,3 +126,10 @@ class ReportedObjects:
             return floor_object
         observers = {*floor_object.observers, *(report.device for report in reports)}
         return replace(floor_object, id=reports[0].name, observers=tuple(sorted(observers)))
+
+    def radius_m(self, floor_object: FloorObject) -> float:
+        """Return the largest plausible `radius_m` in an object's reports, which may hold any value; else 0."""
+        reports = self._reports.get(floor_object.id, ())
+        radii_m = (report.event.further_fields.get("radius_m", 0) for report in reports)
+        plausible = (m for m in radii_m if type(m) in {int, float} and 0 < m <= RADIUS_M_MAX)
+        return round(max(plausible, default=0.0), 2)

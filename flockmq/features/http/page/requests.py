@@ -28,10 +28,21 @@ from flockmq.features.http.client import HttpClient, client_of
 from flockmq.features.http.page.limits import PUBLISH_BYTES_MAX
 from flockmq.features.http.page.queries import TopicsQuery, ValueQuery
 from flockmq.features.http.page.readings import ReadingsQuery
+from flockmq_agent.contract.pending_change import PendingChange
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
+from flockmq_agent.world.decoding import decode_for_topic
+from flockmq_agent.world.kinds.registry import read_operation
 from flockmq_broker.api.errors import PublishForbidden, Refused, StoreFailed
 from flockmq_broker.api.mqtt import with_sender
-from flockmq_broker.api.topics import RELEASE_TOPIC, TopicError, check_topic_name, has_records
+from flockmq_broker.api.topics import (
+    RELEASE_TOPIC,
+    TopicError,
+    check_topic_name,
+    classify,
+    has_records,
+    is_operation,
+    parse,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -43,6 +54,7 @@ if TYPE_CHECKING:
     from flockmq.features.http.page.rollbacks import RollbackOutcome, RollbackRunner
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.core.parts.base import Drills
+    from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import BrokerNode
 
 QueryT = TypeVar("QueryT")
@@ -94,6 +106,7 @@ class PageRequests:
 
     Args:
         node: The device's node.
+        world: The device's world.
         answers: Answers queries about the device's own site.
         other_site: Returns the page of the remote site that a request selects, if any.
         journal: Records the actions of operators.
@@ -105,6 +118,7 @@ class PageRequests:
     def __init__(
         self,
         node: BrokerNode,
+        world: World,
         answers: SiteQueries,
         other_site: Callable[[web.Request], SitePage | None],
         journal: EventJournal,
@@ -113,6 +127,7 @@ class PageRequests:
         recorder: HistoryRecorder | None = None,
     ) -> None:
         self._node = node
+        self._world = world
         self._answers = answers
         self._other_site = other_site
         self._journal = journal
@@ -194,6 +209,7 @@ class PageRequests:
             check_topic_name(ask.topic, deletes=ask.retained and not ask.payload)
             if not client.may_publish(ask.topic):
                 raise web.HTTPForbidden(text=f"{client.name} may not publish on {ask.topic}\n")
+            self._check_payload(ask.topic, ask.payload.encode())
             if ask.topic.startswith(RELEASE_TOPIC):
                 named = with_sender(b"", _described(client))
                 self._node.publish_nowait(
@@ -210,10 +226,25 @@ class PageRequests:
             raise web.HTTPBadRequest(text=f"{error}\n") from None
         except PublishForbidden as error:
             raise web.HTTPForbidden(text=f"{error}\n") from None
-        except (Refused, StoreFailed) as error:
+        except Refused as error:
             raise web.HTTPServiceUnavailable(text=f"{error}\n") from None
+        except StoreFailed as error:
+            doubt = PendingChange("the message", "check with its receivers").unknown(
+                f"the device cannot store it: {error}"
+            )
+            self._note(client, f"may have published on {ask.topic[:200]}")
+            raise web.HTTPServiceUnavailable(text=f"{doubt}\n") from None
         self._note(client, f"published on {ask.topic[:200]}")
         return web.Response(status=204)
+
+    def _check_payload(self, topic: str, payload: bytes) -> None:
+        """Raise ValueError for a message that devices would refuse, and then list as a problem for every user."""
+        if is_operation(topic):
+            read_operation(topic, payload, self._node.device)
+            return
+        class_name, ids = classify(topic).name, parse(topic)
+        if class_name in self._world.store.registers_by_class and ids["site"] == self._world.site:
+            decode_for_topic(class_name, ids, payload)
 
     async def _show_previous(self, request: web.Request) -> web.Response:
         rollbacks, ask = self._rollbacks_for(request), read_query(request, _PreviousQuery)

@@ -127,7 +127,7 @@ class RollbackRunner:
             _, lines = await asyncio.shield(publishing)
         except asyncio.CancelledError:
             _, lines = await publishing
-        return "; ".join(lines)
+        return "; ".join([f"version {to} is published", *lines[1:]])
 
     def _note(self, who: str, model: str, outcome: RollbackOutcome) -> RollbackOutcome:
         what = f"{model[:32]} back: {outcome.text}"

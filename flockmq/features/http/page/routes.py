@@ -102,7 +102,14 @@ class LivePage:
         answers = SiteQueries(world.snapshot, topics, recorded, node.clients.writers_of)
         self._other_site = partial(selected_site, world.site, sites)
         self._requests = PageRequests(
-            node, answers, self._other_site, self.journal, drills or {}, self._rollbacks, recorder
+            node,
+            world,
+            answers,
+            self._other_site,
+            self.journal,
+            drills or {},
+            self._rollbacks,
+            recorder,
         )
         caption = partial(node.retained_value, CAPTION_TOPIC)
         new_view = partial(FleetView, caption, topics.live_payload)

@@ -14,7 +14,13 @@ def shared_record(kind: str, name: str, value: Any) -> tuple[str, Any]:
     key = f"{kind}/{name}"
     if kind == "set":
         first = heapq.nsmallest(ELEMENTS_SHOWN, value)
-        return key, [len(value), [shown_value(element) for element in first]]
+        return key, [len(value), [_entry(element) for element in first]]
     if kind == "table":
-        return key, [value.size, [shown_value(element) for element, _ in value.first]]
+        return key, [value.size, [_entry(element) for element, _ in value.first]]
     return key, shown_value(value)
+
+
+def _entry(element: str) -> Any:
+    """Return an element for a list, in quotes if it contains the page's separator."""
+    shown = shown_value(element)
+    return f'"{shown}"' if "·" in element else shown

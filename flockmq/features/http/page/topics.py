@@ -7,7 +7,8 @@ Some topics below `local/flockmq/` are built only for subscribers. The tree coun
 the topic or for the list, so a page that shows something else costs a robot nothing.
 
 Theory of operation: `_retained` and `_transient` hold the values, and `_sorted` holds the topics of both. Additions and
-removals are merged into `_sorted` lazily, at the next query.
+removals are merged into `_sorted` lazily, at the next query. No message says that a retained value has expired, so each
+query also checks those that can.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import time
 from bisect import bisect_left
 from codecs import getincrementaldecoder
 from os.path import commonprefix
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from flockmq.features.http.page.limits import (
     LIVE_NS,
@@ -31,12 +32,12 @@ from flockmq.features.http.page.limits import (
     VALUES_BYTES_MAX,
 )
 from flockmq_agent.contract.local_topics import OBSTACLES_TOPIC
+from flockmq_broker.api.node import expiry_ms
 from flockmq_broker.api.topics import classify, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from flockmq_broker.api.node import BrokerNode
     from flockmq_broker.api.topics import Delivered
 
 _AFTER_SLASH: Final = chr(ord("/") + 1)
@@ -57,11 +58,26 @@ class _Value(NamedTuple):
     retained: bool
 
 
+class StoredValue(Protocol):
+    """A retained value as the node stores it."""
+
+    @property
+    def payload(self) -> bytes:
+        """The payload; empty if the value was deleted."""
+
+    @property
+    def properties(self) -> bytes:
+        """The encoded MQTT 5 properties."""
+
+
 class InitialValues(Protocol):
     """The retained values of a node, or of another site."""
 
     def retained_matching(self, topic_filter: str, /) -> Iterable[tuple[str, bytes, int]]:
         """Return topic, payload and QoS of the retained values that match a filter."""
+
+    def retained_entry(self, topic: str, /) -> StoredValue | None:
+        """Return a topic's retained value, if this device stores one."""
 
 
 class MessageSource(Protocol):
@@ -171,6 +187,9 @@ class TopicTree:
         described = self._describe(value)
         text = _text(shown, is_cut=len(shown) < len(payload))
         described |= {"hex": shown[:VALUE_BYTES].hex()} if text is None else {"text": text}
+        if not value.retained and (stored := self._stored_payload(topic)) not in {b"", payload}:
+            preview = _text(stored[:PREVIEW_BYTES], is_cut=len(stored) > PREVIEW_BYTES)
+            described["stillRetained"] = preview or "binary data"
         return {**described, "origin": value.origin, "retained": value.retained}
 
     def live_payload(self, topic: str) -> bytes | None:
@@ -182,6 +201,8 @@ class TopicTree:
 
     def _clear(self) -> None:
         self._retained: dict[str, _Value] = {}
+        self._expiring: set[str] = set()
+        """The topics in `_retained` that have had a value with an expiry."""
         self._transient: dict[str, _Value] = {}
         """Non-retained values, least recently updated first."""
         self._transient_bytes = 0
@@ -210,8 +231,8 @@ class TopicTree:
     def _load(self) -> None:
         """Load the values that were retained before the page was opened, at a microsecond each."""
         self._is_loaded = True
-        now_ns = self._clock()
-        for topic, payload, _ in self._node.ingress.retained_matching("#"):
+        now_ns, ingress = self._clock(), self._node.ingress
+        for topic, payload, _ in ingress.retained_matching("#"):
             if topic in self._retained or topic in self._transient:
                 continue
             self._add(topic)
@@ -222,6 +243,8 @@ class TopicTree:
                 self._transient_bytes += len(topic) + len(payload) + VALUE_OVERHEAD_BYTES
             else:
                 self._retained[topic] = _Value(payload, "", 0, retained=True)
+                if (entry := ingress.retained_entry(topic)) and expiry_ms(entry.properties):
+                    self._expiring.add(topic)
 
     def _on_messages(self, batch: list[Delivered]) -> None:
         now_ns, transient = self._clock(), self._transient
@@ -241,6 +264,8 @@ class TopicTree:
                 if topic not in self._retained:
                     self._add(topic)
                 self._retained[topic] = value
+                if expiry_ms(message.properties):
+                    self._expiring.add(topic)
                 continue
             self._put_transient(topic, value)
         while self._transient_bytes > VALUES_BYTES_MAX:
@@ -258,12 +283,15 @@ class TopicTree:
         self._transient_bytes += len(topic) + len(value.payload) + VALUE_OVERHEAD_BYTES
 
     def _is_dropped(self, topic: str) -> bool:
-        """Return whether a value does not stay retained, like an empty set. A remote site has no local topics."""
-        return topic.startswith(_OWN) and not cast("BrokerNode", self._node).ingress.retained_entry(
-            topic
-        )
+        """Return whether a value does not stay retained, like an empty set."""
+        return topic.startswith(_OWN) and not self._node.ingress.retained_entry(topic)
+
+    def _stored_payload(self, topic: str) -> bytes:
+        entry = self._node.ingress.retained_entry(topic)
+        return entry.payload if entry else b""
 
     def _forget_retained(self, topic: str) -> None:
+        self._expiring.discard(topic)
         if self._retained.pop(topic, None) is not None and topic not in self._transient:
             self._remove(topic)
 
@@ -290,6 +318,8 @@ class TopicTree:
         self._look_at(f"{_OWN}#")
         if not self._is_loaded:
             self._load()
+        for topic in [each for each in self._expiring if not self._stored_payload(each)]:
+            self._forget_retained(topic)
         until_ns = self._clock() - int(VALUE_S * 1e9)
         while self._transient:
             topic, value = next(iter(self._transient.items()))

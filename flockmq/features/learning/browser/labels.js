@@ -2,7 +2,7 @@
 
 import { once, report } from "../../http/page/browser/actions.js";
 import { count, h, names, show, write, writeProse } from "../../http/page/browser/dom.js";
-import { ask } from "../../http/page/browser/feed.js";
+import { order } from "../../http/page/browser/feed.js";
 import { optionalPanels } from "../../http/page/browser/optional.js";
 import { Polled } from "../../http/page/browser/polled.js";
 
@@ -31,7 +31,7 @@ class Labels extends Polled {
 
   async teach(request) {
     await report(this.result, "…", async () => {
-      const { label, examples, moved_from: earlier } = await ask("teach", request);
+      const { label, examples, moved_from: earlier } = await order("teach", request);
       const moved = earlier ? `, which no longer count as ${earlier}` : "";
       const learnt = `${label}: learnt from ${count(examples, "example")}${moved}`;
       if (!request.forget) this.input.value = "";
@@ -51,7 +51,7 @@ class Labels extends Polled {
   }
 
   make(label) {
-    const forget = h("button", { class: "small", text: "Forget", "aria-label": `Forget ${label}`, onclick: once(() => this.teach({ label, forget: true })) });
+    const forget = h("button", { class: "small", text: "Forget", "aria-label": `Forget ${label}`, onclick: once(() => confirm(`Forget ${label}? This deletes its examples.`) && this.teach({ label, forget: true })) });
     return h("li", {}, h("b", { text: label }), h("span"), forget);
   }
 }

@@ -19,8 +19,6 @@ from flockmq_agent.engine.tensors.picture_tensor import (
 from flockmq_agent.models.manifest import Detection, Manifest, Tensor
 
 INTERFACE_SERVICE: Final = "infer-interface"
-CHANNELS_MARKER: Final = b"needs 0.15.0 "
-"""Only for 0.15.0: it writes this before the JSON of an interface with `channels`, but does not need it."""
 
 
 class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -50,7 +48,7 @@ class ModelInterface(msgspec.Struct, frozen=True, omit_defaults=True):
     @classmethod
     def decode(cls, data: bytes) -> Self:
         """Read an answer of the service. Raises ValueError, RecursionError."""
-        return msgspec.json.decode(data.removeprefix(CHANNELS_MARKER), type=cls)
+        return msgspec.json.decode(data, type=cls)
 
     def encode(self) -> bytes:
         """Return the answer of the service."""

@@ -188,7 +188,20 @@ def test_key_that_others_can_read_is_refused(tmp_path):
         ),
         (
             '[broker]\nport = 1883\ndevice = "a"',
-            r'unknown key "device" in \[broker\]; known.*; write this device.s own key above the first \[table\]',
+            r'unknown key "device" in \[broker\]; write this device.s own key above the first \[table\]',
+        ),
+        *(
+            (
+                f'device = "a"\n{table}\ndrive_alone = true',
+                "drive_alone.*; write .* above the first",
+            )
+            for table in (
+                '[model]\nname = "m"',
+                "[model.inputs]",
+                "[model.options]",
+                "[floor.zones]",
+                "[[sensor]]\nsource = 0",
+            )
         ),
         (
             'device = "a"\n[broker]\nport = 70000',

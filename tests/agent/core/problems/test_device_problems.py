@@ -20,7 +20,7 @@ def lasting(problems, **report):
 
 def test_device_misses_its_neighbours_until_the_last_is_retired():
     world = World(SITE, "a")
-    world.apply_batch([status("b"), status("c")], 0)
+    world.apply_batch([status(name, robot=False) for name in "bc"], 0)
     problems = DeviceProblems(world, count(0, 60 * S).__next__)
     lasting(problems, links=[{"name": name, "established": True} for name in "bc"])
     world.revocation.hide_device("b")
@@ -32,7 +32,7 @@ def test_device_misses_its_neighbours_until_the_last_is_retired():
 @pytest.mark.parametrize(("source", "is_missed"), [("mdns", False), ("configured", True)])
 def test_dead_neighbour_that_is_retired_is_missed_only_if_it_is_configured(source, is_missed):
     world = World(SITE, "a")
-    world.apply_batch([status("b")], 0)
+    world.apply_batch([status("b", robot=False)], 0)
     problems = DeviceProblems(world, count(0, 60 * S).__next__)
     report = {"known": {"b": {"from": source}}, "dial_failures": {"b": "refused"}}
     assert lasting(problems, **report)

@@ -105,7 +105,7 @@ STAGED = [
         {"links": [{"name": "b", "established": True, "rtt_ms": 500}]},
     ),
     Staged(
-        "b: gas: cellar ppm is 900, above 400", "a: published home/siren, its webhook was called", "check the cause",
+        "b: gas: cellar ppm was 900, above 400", "a: published home/siren, its webhook was called", "check the cause",
         heard=(alert(),),
     ),
     Staged(
@@ -113,7 +113,7 @@ STAGED = [
         heard=(resources("b", problems=(DEAD_CAMERA,)),),
     ),
     Staged(
-        "b: lens is silent", "its state is failed", "on b for details",
+        "b: lens is silent", "it reports the state `failed`", "on b for details",
         heard=(resources("b", sensors={"lens": "failed"}),),
     ),
     Staged(

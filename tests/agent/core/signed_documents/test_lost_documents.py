@@ -12,8 +12,6 @@ from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setti
 from sim.devices.releases import PRESENT, release
 from sim.lives.fleet import run_fleet
 
-pytestmark = pytest.mark.interpreted
-
 
 def document(name, replaces="", made_ms=0):
     """Return a document that is named by its operator and counter, such as `a2`."""

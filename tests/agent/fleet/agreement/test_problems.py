@@ -34,7 +34,6 @@ async def test_missing_zones_are_named_until_they_are_back():
         assert not reasons(b)
 
 
-@pytest.mark.interpreted
 async def test_retained_value_that_a_neighbour_does_not_take_is_named(monkeypatch):
     async with LocalFleet() as fleet:
         a, b = [await fleet.add_device({"device": name}) for name in "ab"]

@@ -123,7 +123,6 @@ def test_own_address_follows_from_the_route_to_a_neighbour():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_status_shows_uplink_and_spare_at_both_ends(site, monkeypatch):
     take_all_links_as_short(monkeypatch)
     relay = await site.start("relay")

@@ -78,16 +78,10 @@ def test_required_observers_and_readings_are_wanted_wherever_they_are(name):
 
 @pytest.mark.parametrize("heading", [0, math.pi / 2, math.pi, -2])
 def test_moving_robot_wants_observers_further_away_whichever_way_it_drives(heading):
-    world, own = (
-        hall(),
-        OwnPose("hall", NOW_NS - 10**9, (*from_pose((0, 0, heading), -2, 0), heading)),
-    )
-    world.floor_state.set_own_pose(OwnPose("hall", NOW_NS, (0, 0, heading)))
-    assert "tracks/soon/door" not in wanted(world, watched={"range_m": 1})
-    for step in range(1, 6):
-        place = from_pose((0, 0, heading), 0.4 * step - 2, 0)
-        own = own.followed_by(own.at_ns + 2 * 10**8, (*place, heading))
+    world, own = hall(), OwnPose("hall", NOW_NS, (0, 0, heading))
     world.floor_state.set_own_pose(own)
+    assert "tracks/soon/door" not in wanted(world, watched={"range_m": 1})
+    world.floor_state.set_own_pose(own._replace(velocity_mps=from_pose(own.pose, 2, 0)))
     assert "tracks/soon/door" in wanted(world, watched={"range_m": 1})
 
 

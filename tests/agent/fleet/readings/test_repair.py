@@ -205,7 +205,6 @@ async def test_devices_agree_on_what_a_full_origin_has_evicted(fleet):
     assert dict(fleet.device("cellar").readings) == dict(fleet.device("office").readings)
 
 
-@pytest.mark.interpreted
 async def test_stored_reading_waits_while_its_age_is_unknown(fleet, monkeypatch):
     monkeypatch.setattr(type(fleet.device("cellar").node.clock_state), "may_lag", True)
     fleet.cut("cellar")
@@ -218,7 +217,6 @@ async def test_stored_reading_waits_while_its_age_is_unknown(fleet, monkeypatch)
     assert doors(fleet, "cellar", "office") == {True}
 
 
-@pytest.mark.interpreted
 async def test_stored_reading_is_never_recent_if_no_neighbour_has_the_time(fleet, monkeypatch):
     monkeypatch.setattr(type(fleet.device("cellar").node.clock_state), "may_lag", True)
     fleet.cut("cellar")

@@ -206,14 +206,20 @@ async def test_setting_beyond_the_limit_is_refused_and_the_full_table_named(tmp_
         assert problem.why == "most begin with speed-"
 
 
-async def test_setting_is_an_event_in_the_history(tmp_path):
+@pytest.mark.parametrize(
+    ("name", "value", "text"),
+    [
+        ("speed", "5", "a program set speed to 5"),
+        ("flockmq-stop", "true", "a program stopped the swarm"),
+        ("flockmq-stop", "null", "a program sent a `go`"),
+    ],
+)
+async def test_setting_is_an_event_in_the_history(tmp_path, name, value, text):
     settings = {"device": "a", "state": tmp_path, "broker": {"port": 0}, "history": {}}
     async with Device(settings) as device:
-        await change(device, "speed", "5")
+        await change(device, name, value)
         events = device._parts.require(HistoryPart).journal.events
-        await until(
-            lambda: "a program set speed to 5" in [each.text for each in events], "the event"
-        )
+        await until(lambda: text in [each.text for each in events], "the event")
 
 
 async def test_missing_report_of_a_node_in_this_process_names_the_node(tmp_path, monkeypatch):

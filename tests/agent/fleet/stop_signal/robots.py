@@ -2,10 +2,14 @@
 
 import asyncio
 import json
+from contextlib import asynccontextmanager
 
+from flockmq.cli.apps.demo.starter import Starter
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.models.publishing.node_access import NodeAccess
+from flockmq_broker.api.runtime import cancel_and_wait
+from tests.support.waiting import until
 
 STOP, GO = "true", "null"
 
@@ -18,6 +22,21 @@ async def order(at, value, identity=None, device=""):
     access = NodeAccess(at.node, identity, at._parts.require(SettingsPart).current)
     await publish_setting(access, SettingChange("flockmq-stop", value, device=device))
     await asyncio.sleep(0.05)
+
+
+@asynccontextmanager
+async def with_permit(robot):
+    """Run a robot's device, and send a `go` whenever it needs one. A test that blocks the event loop freezes it."""
+    async with robot:
+        starter, access = Starter(), NodeAccess(robot.node, None, robot._current_values)
+        work = starter.follow(robot.node.device, access), starter.run()
+        tasks = [*map(asyncio.create_task, work)]
+        try:
+            await until(lambda: "start" not in causes(robot), "the robot's permit")
+            yield robot
+        finally:
+            for task in tasks:
+                await cancel_and_wait(task)
 
 
 def causes(device):

@@ -31,24 +31,64 @@ def stop_problems(device):
 
 
 @pytest.mark.virtual_time
+@pytest.mark.parametrize("drives_alone", [False, True])
+async def test_new_robot_waits_for_its_first_go_even_without_a_fleet(drives_alone):
+    async with LocalFleet(sends_go=False) as fleet:
+        r1 = await fleet.add_device(robot("r1", drive_alone=drives_alone))
+        await fleet.restart("r1")
+        r1 = fleet.device("r1")
+        await asyncio.sleep(20)
+        assert stop_problems(r1) == ["the robot waits for a `go`"]
+        await order(r1, GO)
+        assert not causes(r1)
+        await fleet.restart("r1")
+        await asyncio.sleep(1)
+        assert causes(fleet.device("r1")) == (set() if drives_alone else {"start"})
+
+
+@pytest.mark.virtual_time
 @pytest.mark.parametrize("release", ["neighbour", "go", "key"])
 async def test_robot_that_starts_without_its_fleet_waits(release):
-    async with LocalFleet() as fleet:
-        r1 = await fleet.add_device(robot("r1", drive_alone=release == "key"))
-        assert not causes(r1), "it has never had a neighbour"
-        await fleet.add_device({"device": "camera"})
-        await asyncio.sleep(2)
+    async with LocalFleet(sends_go=False) as fleet:
+        await fleet.add_device(robot("r1", drive_alone=release == "key"))
+        await order(await fleet.add_device({"device": "camera"}), GO)
+        await until(lambda: not causes(fleet.device("r1")), "its permit")
         fleet.cut("r1")
         await fleet.restart("r1")
         r1 = fleet.device("r1")
         assert causes(r1) == {"start"}
         await asyncio.sleep(20)
         if release != "key":
-            assert stop_problems(r1) == ["the robot waits for its fleet"]
+            assert stop_problems(r1) == ["the robot waits for a `go`"]
             report = r1.report()
             assert report["commands"][0]["why"] == report["stop_reasons"]["start"]
             await (order(r1, GO) if release == "go" else fleet.heal())
-        assert not causes(r1)
+        await until(lambda: not causes(r1), "its permit", within_s=1)
+
+
+@pytest.mark.virtual_time
+async def test_permit_crosses_a_broker_that_is_no_device():
+    async with LocalFleet("hub", links=[("r1", "hub"), ("hub", "r2")], sends_go=False) as fleet:
+        r1, r2 = await fleet.add_device(robot("r1")), await fleet.add_device(robot("r2"))
+        await order(r1, GO)
+        await until(lambda: not causes(r2), "its permit", within_s=1)
+
+
+@pytest.mark.virtual_time
+async def test_fleet_without_robots_requests_no_permits():
+    async with LocalFleet() as fleet:
+        a, _ = [await fleet.add_device({"device": name}) for name in "ab"]
+        await asyncio.sleep(10)
+        assert not a.world.resources("b").permit_request
+
+
+@pytest.mark.virtual_time
+async def test_robot_repeats_its_stop_signal():
+    async with LocalFleet() as fleet:
+        r1, signals = await fleet.add_device(robot("r1")), []
+        r1.node.subscribe(signals.extend, prefixes=("local/flockmq/stop",))
+        await asyncio.sleep(10)
+        assert [signal.payload for signal in signals if not signal.rebuild][:9] == [b"{}"] * 9
 
 
 @pytest.mark.virtual_time
@@ -73,6 +113,8 @@ async def test_setting_can_stop_one_robot_but_exempts_none():
         r1, r2 = await fleet.add_device(robot("r1")), await fleet.add_device(robot("r2"))
         await order(r1, STOP, device="r2")
         assert (causes(r1), causes(r2)) == (set(), {"operator"})
+        (advice,) = (each["do"] for each in r2.report()["problems"] if each["kind"] == "stop")
+        assert "flockmq setting set flockmq-stop null --device r2" in advice
         await order(r1, "false", device="r2")
         await until(lambda: not causes(r2), "its end")
         await order(r1, STOP)
@@ -87,7 +129,7 @@ async def test_robot_at_the_end_of_a_chain_follows_stop_and_go_at_once():
         await order(r1, STOP)
         assert causes(r3) == {"operator"}
         await order(r1, GO)
-        assert not causes(r3)
+        await until(lambda: not causes(r3), "its permit", within_s=0.5)
 
 
 @pytest.fixture
@@ -159,6 +201,7 @@ async def test_stop_of_a_revoked_operator_holds_and_is_not_said_to_have_ended(id
         assert stop_problems(r1) == ["the robot is told to stop"]
         async with member(tmp_path, "r2", r1) as r2:
             await until(lambda: causes(r2) == {"operator"}, "the stop at a new robot")
+            await until(lambda: "r1" in r2.world.snapshot().members, "the other robot")
             await order(r2, GO, tmp_path / "ann")
             await until(lambda: not causes(r1) and not causes(r2), "its end")
 
@@ -182,7 +225,8 @@ async def test_go_lifts_the_stops_that_its_own_identity_has_sent_elsewhere(tmp_p
     async with member(tmp_path, "r2") as r2:
         await order(r2, GO, tmp_path / "ann")
         async with member(tmp_path, "r1", r2) as r1:
-            await until(lambda: not causes(r1) and not causes(r2), "its end")
+            await until(lambda: causes(r1) == {"start"}, "its end at a board that is still new")
+            assert not causes(r2)
 
 
 @pytest.mark.slow

@@ -1,51 +1,101 @@
-"""When a `go` from another device counts."""
+"""What gives a device its permit, and what ends it."""
 
-import math
+from itertools import count
 
 import pytest
 
-from flockmq_agent.fleet.stop_signal.permit import RELAY_S, STOPPED, Permit
+from flockmq_agent.fleet.stop_signal.permit import LIFTED, NEW_BOARD, STOPPED_ALONE, Permit
 
 
-def after_go(links, reachable_s=-math.inf, **options):
-    permit = Permit("", **options)
-    permit.follow_stops(is_stopped=True)
-    permit.follow_stops(is_stopped=False)
-    permit.on_go(links, reachable_s)
+def started(**stored):
+    ids = map(str, count())
+    permit = Permit(lambda: next(ids), **stored)
+    permit.follow_links(is_caught_up=True)
     return permit
 
 
-def may_move(permit, links, now_s=100, catch_up="caught_up"):
-    permit.review(catch_up, links, now_s, has_fleet=True)
-    return not permit.reasons
-
-
-def test_go_waits_for_a_new_link_although_the_device_had_caught_up_with_another():
-    permit = after_go(links := {"old": True, "new": False})
-    assert not may_move(permit, links)
-    assert may_move(permit, {"old": True, "new": True})
-
-
-@pytest.mark.parametrize("drives_alone", [False, True])
-def test_go_from_a_link_that_breaks_too_early_waits_for_the_next_link(drives_alone):
-    permit = after_go({"old": True, "new": False}, drives_alone=drives_alone)
-    assert not may_move(permit, {"old": True})
-    assert not may_move(permit, {}, catch_up="alone")
-    permit.on_link("other")
-    assert may_move(permit, {"other": True})
-
-
-def test_go_from_a_device_that_has_just_become_reachable_waits():
-    permit = after_go(links := {"relay": True}, reachable_s=100)
-    assert not may_move(permit, links, 100)
-    assert may_move(permit, links, 100 + RELAY_S)
-
-
-def test_go_at_the_robot_ends_a_wait_but_no_stop_that_it_has_not_lifted():
-    permit = Permit(STOPPED)
-    permit.follow_stops(is_stopped=True)
-    permit.on_own_go()
-    assert permit.reasons == {"operator": STOPPED}
-    permit.follow_stops(is_stopped=False)
-    permit.on_own_go()
+def test_go_gives_the_permit_only_to_the_start_at_which_it_is_sent():
+    permit = started()
+    permit.on_go(["earlier"], sent_at="earlier")
+    permit.on_go([permit.start, "other"], sent_at="other")
+    assert permit.reasons.keys() == {"start"}
+    permit.on_go([permit.start], sent_at=permit.start)
     assert not permit.reasons
+
+
+def test_go_from_the_backbone_counts_for_each_listed_device_once_it_has_caught_up():
+    permit = started()
+    permit.follow_links(is_caught_up=False)
+    permit.on_go([permit.start], sent_at="")
+    permit.follow_links(is_caught_up=False)
+    assert permit.reasons
+    permit.follow_links(is_caught_up=True)
+    assert not permit.reasons
+
+
+def stop_and_lift(permit):
+    permit.follow_stops(of_site=True, own=False)
+    permit.follow_stops(of_site=False, own=False)
+
+
+@pytest.mark.parametrize(
+    "event",
+    [Permit.on_freeze, stop_and_lift, lambda permit: permit.follow_links(is_caught_up=False)],
+    ids=["freeze", "stop", "new link"],
+)
+def test_grant_of_an_earlier_request_does_not_count(event):
+    permit = started()
+    earlier = permit.request
+    event(permit)
+    permit.follow_links(is_caught_up=True)
+    permit.on_grant(earlier)
+    assert permit.reasons
+    permit.on_grant(permit.request)
+    assert not permit.reasons
+
+
+def test_device_grants_only_while_it_has_caught_up():
+    permit = started()
+    assert not permit.may_grant
+    permit.on_grant(permit.request)
+    assert permit.may_grant
+    permit.follow_links(is_caught_up=False)
+    assert not permit.may_grant
+    assert not permit.reasons
+
+
+def test_new_board_passes_a_permit_on_but_moves_only_after_a_go_that_lists_it():
+    permit = started(is_new=True)
+    permit.drive_alone()
+    permit.on_grant(permit.request)
+    assert permit.may_grant
+    assert permit.reasons == {"start": NEW_BOARD}
+    permit.on_go([permit.start, "other"], sent_at="other")
+    assert not permit.reasons
+
+
+def test_drive_alone_releases_no_other_robot_and_overrides_no_stop():
+    permit = started()
+    permit.drive_alone()
+    assert not permit.reasons
+    assert not permit.may_grant
+    stop_and_lift(permit)
+    permit.drive_alone()
+    assert permit.reasons == {"operator": LIFTED}
+
+
+def test_go_lifts_no_stop_that_it_has_not_seen():
+    permit = started()
+    permit.follow_stops(of_site=True, own=False)
+    permit.on_go([permit.start], sent_at=permit.start)
+    permit.follow_stops(of_site=False, own=False)
+    assert permit.reasons == {"operator": LIFTED}
+
+
+def test_robot_that_is_stopped_alone_or_blind_still_passes_the_permit_on():
+    permit = started()
+    permit.follow_stops(of_site=False, own=True)
+    permit.sensors = "it is dark"
+    permit.on_go([permit.start], sent_at=permit.start)
+    assert permit.reasons == {"operator": STOPPED_ALONE, "model": "it is dark"}
+    assert permit.may_grant

@@ -26,6 +26,7 @@ async def test_robot_may_drive_only_when_each_cause_has_ended(tmp_path):
             await device.node.publish("local/turn", b"")
             return json.loads(device.node.ingress.retained_entry(STOP_TOPIC).payload)
 
+        await order(device, "null")
         assert await signal_after() == {}
         assert await signal_after(("model", "it is dark")) == {"model": "it is dark"}
         await order(device, "true")
@@ -38,11 +39,9 @@ async def test_robot_may_drive_only_when_each_cause_has_ended(tmp_path):
 @pytest.mark.virtual_time
 async def test_waiting_rover_names_each_config_file_once(tmp_path):
     (tmp_path / "rover.toml").touch()
-    async with LocalFleet() as fleet:
+    async with LocalFleet(sends_go=False) as fleet:
         await fleet.add_device({"device": "r1", "swarm": str(tmp_path)})
-        await fleet.add_device({"device": "camera"})
-        await asyncio.sleep(2)
-        fleet.cut("r1")
+        await order(fleet.device("r1"), "null")
         await fleet.restart("r1")
         await asyncio.sleep(20)
         problems = fleet.device("r1").report()["problems"]

@@ -1,161 +1,267 @@
-"""Robots move exactly while they may, through boots, splits, wrong clocks, two operators and failing sensors.
+"""Robots move only while they may, and resume when they should, whatever happens to their fleet.
 
-The judge sees only the motors, and what each robot has been told. It uses nothing of the product.
+The steps are orders, splits, brief contacts, boots, freezes, replaced and removed boards, and failing sensors. The
+clocks are wrong, and many steps follow each other without a pause. Nobody can then tell whether news has arrived, so
+the judge keeps two accounts. In the generous one, a `go` spreads at once, and a stop only in a quiet time. In the
+strict one, it is the other way round. No robot may ever move against the first, and after a quiet time each must move
+by the second.
+
+The judge sees only the motors and the steps. It uses nothing of the product.
 """
 
 import asyncio
-import json
 import random
-import time
+from itertools import combinations, pairwise
 
 import pytest
 
-from flockmq.testing import LocalFleet
-from flockmq_agent.fleet.settings import publishing
-from tests.agent.fleet.stop_signal.robots import GO, STOP, order
-from tests.features.hall.commands.robots import curve_settings
+from tests.agent.fleet.stop_signal.robots import GO, STOP
+from tests.agent.fleet.stop_signal.simulated_site import CAMERA, simulate
 
-NAMES = "r1", "r2", "r3"
-STEPS = 14
-SETTLE_S = 8
-CLOCK_ERRORS_MS = 0, 3_600_000, -3_600_000
+pytestmark = pytest.mark.slow
+
+ROBOTS = {"r1", "r2", "r3"}
+NAMES = "r1", CAMERA, "r2", "r3"
+CHAIN, ALL_PAIRS = [*pairwise(NAMES)], [*combinations(NAMES, 2)]
+STEPS = 20
+QUIET_S = 12
+PAUSES_S = 0, 0, 0.01, 0.1, 0.5, 1.5, QUIET_S, QUIET_S, QUIET_S
+LONG_FREEZE_S = 2.1
+CLOCK_ERRORS_S = 0, 0, 3_600, -3_600
+WEIGHTS = {
+    "stop": 3, "go": 5, "split": 3, "contact": 2, "power": 4, "freeze": 2, "replace": 1, "remove": 1, "sensor": 1,
+}  # fmt: skip
 
 
-class Judge:
-    """What each robot has been told, if news reaches all running robots on the same side of a split."""
+class Account:
+    """What each device has been told, by one of the two assumptions."""
 
     def __init__(self):
-        self.running, self.informed, self.seeing = set(NAMES), set(NAMES), set(NAMES)
-        self.apart = set()
-        self._stops = {name: set() for name in NAMES}
-        self._lifted = {name: set() for name in NAMES}
+        self.stops = {name: set() for name in NAMES}
+        self.lifted = {name: set() for name in NAMES}
+        self.permits, self.blind, self.new = set(), set(), set(NAMES)
 
-    def stop(self, at):
-        self._stops[at].add(object())
+    def unstopped(self, names=NAMES):
+        return {name for name in names if self.stops[name] <= self.lifted[name]}
 
-    def go(self, at):
-        self._lifted[at] |= self._stops[at]
-        self.informed.add(at)
+    def spread_permits(self, groups):
+        self.permits &= self.unstopped()
+        for group in map(self.unstopped, groups):
+            if group & self.permits:
+                self.permits |= group
 
-    def spread(self):
-        for side in self.running & self.apart, self.running - self.apart:
-            for told in self._stops, self._lifted:
-                news = set().union(*(told[name] for name in side))
-                told.update({name: set(news) for name in side})
-            if len(side) > 1:
-                self.informed |= side
+    def movers(self, unattended=frozenset()):
+        return (self.unstopped(self.permits | unattended) & ROBOTS) - self.new - self.blind
 
-    def may_move(self):
-        able = self.running & self.informed & self.seeing
-        return {name for name in able if self._stops[name] <= self._lifted[name]}
+
+def spread(told, groups):
+    """Tell each device what its group has been told, and return the devices to which that was news."""
+    before = dict(told)
+    for group in groups:
+        told.update(dict.fromkeys(group, set().union(*(told[name] for name in group))))
+    return {name for name in told if told[name] != before[name]}
 
 
 class Trial:
-    """Robots whose motors follow a command, on a floor without people."""
+    """Carries out the steps, and judges the motors."""
 
-    def __init__(self, fleet, clock_error_ms):
-        self.fleet, self.judge, self.story = fleet, Judge(), []
-        self._clock_error_ms = clock_error_ms
-        self._speeds, self._moved = {}, set()
+    def __init__(self, site, unattended=frozenset()):
+        self.site, self.story, self.faults = site, [], []
+        self.generous, self.strict = Account(), Account()
+        self.running, self.frozen, self.apart = set(), set(), set()
+        self._unattended = unattended
+        self._is_quiet, self._introduced = False, set()
+        for name in unattended:
+            site.keys[name] = {"drive_alone": True}
+        site.on_move = self._on_move
 
-    async def add(self, name, folder):
-        settings = curve_settings(topic="local/speed", fallback=0)
-        settings["floor"] |= {"observers": {"lidar": {}}}
-        await self.fleet.add_device(settings | {"device": name, "swarm": str(folder)})
-        self.fleet.run(name, self._hardware)
-
-    async def _hardware(self, device):
-        name = device.node.device
-
-        def drive(batch):
-            for message in batch:
-                if message.topic == "local/speed" and name in self.judge.running:
-                    self._speeds[name] = json.loads(message.payload)
-                    self._moved |= {name} if self._speeds[name] else set()
-
-        device.node.subscribe(drive, prefixes=("local/speed",))
-        while True:
-            if name in self.judge.seeing:
-                await device.node.publish("local/flockmq/scan/lidar", b"[]")
-            await asyncio.sleep(0.5)
-
-    async def step(self, action, name, clock_error_ms=0):
-        """Act, wait, and compare the motors with what the robots have been told."""
-        self.story.append(f"{action} {name}")
-        before = self.judge.may_move()
-        self._moved.clear()
-        self._clock_error_ms[0] = clock_error_ms
-        await self._act(action, name)
-        self.judge.spread()
-        await asyncio.sleep(SETTLE_S)
-        allowed = self.judge.may_move()
-        assert self._moved <= before | allowed, f"a robot has moved without a permit: {self.story}"
-        assert {name for name, speed in self._speeds.items() if speed} == allowed, self.story
-
-    async def _act(self, action, name):
-        fleet, judge = self.fleet, self.judge
-        if action == "split":
-            if judge.apart:
-                judge.apart = set()
-                await fleet.heal()
-            else:
-                judge.apart = {name}
-                fleet.cut(name)
-        elif action == "sensor":
-            judge.seeing ^= {name}
-        elif name not in judge.running:
-            judge.running.add(name)
-            await fleet.restart(name)
-        elif action == "power":
-            judge.running.remove(name)
-            judge.informed.discard(name)
-            self._speeds[name] = 0
-            await fleet.kill(name)
-        else:
-            getattr(judge, action)(name)
-            await order(fleet.device(name), STOP if action == "stop" else GO)
-
-
-@pytest.fixture
-async def trial(tmp_path, monkeypatch):
-    clock_error_ms = [0]
-    monkeypatch.setattr(publishing, "wall_ms", lambda: int(time.time() * 1e3) + clock_error_ms[0])
-    (tmp_path / "rover.toml").touch()
-    async with LocalFleet() as fleet:
-        trial = Trial(fleet, clock_error_ms)
+    async def begin(self):
         for name in NAMES:
-            await trial.add(name, tmp_path)
-        await trial.step("split", "r1")  # a healthy swarm that nobody has stopped keeps moving
-        yield trial
+            await self.step("power", name, QUIET_S if name == NAMES[-1] else 0)
+        await self.step("go", "r1")
+        assert self.site.moving == ROBOTS
+
+    async def end(self, at):
+        """Mend everything. One `go` must then start all robots."""
+        for action, names in ("freeze", self.frozen), ("sensor", self.site.blind):
+            for name in sorted(names):
+                await self.step(action, name, 0)
+        for name in sorted({*NAMES} - self.running):
+            await self.step("power", name, 0)
+        await self.step("split" if self.apart else "wait", at)
+        await self.step("go", at)
+        assert self.site.moving == ROBOTS, self.story
+
+    async def step(self, action, name, pause_s=QUIET_S):
+        if name in self.frozen:
+            action = "freeze"
+        elif name not in self.running and action in {"stop", "go", "freeze"}:
+            action = "power"
+        self.story.append(f"{action} {name} {pause_s}")
+        self._introduced = set()
+        await getattr(self, f"_{action}")(name)
+        self._spread_at_once()
+        await asyncio.sleep(pause_s)
+        assert not self.faults, self.faults[0]
+        self._is_quiet = pause_s >= QUIET_S
+        if self._is_quiet:
+            self._spread_slowly()
+            assert self.site.moving <= self.generous.movers(self._unattended), self.story
+            assert self.site.moving >= self.strict.movers(), f"a robot stays stopped: {self.story}"
+
+    def _on_move(self, name):
+        if name not in self.generous.movers(self._unattended):
+            self.faults.append(f"{name} has moved without a permit: {self.story}")
+
+    def _groups(self, names):
+        """Return the sets of these devices that reach each other."""
+        groups = {name: {name} for name in names}
+        for a, b in self.site.links:
+            if {a, b} <= names and (a in self.apart) == (b in self.apart):
+                groups.update(dict.fromkeys(joined := groups[a] | groups[b], joined))
+        return [*groups.values()]
+
+    def _spread_at_once(self):
+        """A frozen device finds its messages when it continues, so it counts as told."""
+        groups = self._groups(self.running)
+        self.strict.permits -= spread(self.strict.stops, groups)
+        spread(self.generous.lifted, groups)
+        self.generous.spread_permits(self._groups(self.running - self.frozen))
+
+    def _spread_slowly(self):
+        groups = self._groups(self.running - self.frozen)
+        spread(self.generous.stops, groups)
+        self.generous.spread_permits(groups)
+        spread(self.strict.lifted, groups)
+        self.strict.spread_permits(groups)
+        self.strict.new -= self._introduced
+        self.generous.blind, self.strict.blind = set(self.site.blind), set(self.site.blind)
+
+    def _end_permit(self, name):
+        self.generous.permits.discard(name)
+        self.strict.permits.discard(name)
+
+    async def _wait(self, _):
+        pass
+
+    async def _stop(self, at):
+        stop = {len(self.story)}
+        self.strict.stops[at] = self.strict.stops[at] | stop
+        self.strict.permits.discard(at)
+        await self.site.order(at, STOP)
+        self.generous.stops[at] = self.generous.stops[at] | stop
+
+    async def _go(self, at):
+        generous, strict = self.generous, self.strict
+        generous.lifted[at] = generous.lifted[at] | strict.stops[at]
+        generous.permits.add(at)
+        generous.new -= self.running
+        self._spread_at_once()
+        await self.site.order(at, GO)
+        strict.lifted[at] = strict.lifted[at] | generous.stops[at]
+        strict.permits |= strict.unstopped([at])
+        if self._is_quiet:
+            groups = self._groups(self.running - self.frozen)
+            self._introduced = next(group for group in groups if at in group)
+
+    async def _split(self, name):
+        self.apart = set() if self.apart else {name} | ({"r3"} if name == "r2" else set())
+        self.site.split(self.apart)
+
+    async def _contact(self, name):
+        """End a split for so short a time that its links may or may not come up."""
+        apart = self.apart or {name}
+        for self.apart in set(), apart:
+            self.site.split(self.apart)
+            self._spread_at_once()
+            await asyncio.sleep(self.site.machines[name].random.uniform(0, 1.2))
+
+    async def _power(self, name):
+        self.running ^= {name}
+        self._end_permit(name)
+        if name in self.running:
+            self._spread_at_once()
+            await self.site.switch_on(name)
+        else:
+            self.site.switch_off(name)
+
+    async def _freeze(self, name):
+        self.frozen ^= {name}
+        self._end_permit(name)
+        if name in self.frozen:
+            self.site.freeze(name)
+            await asyncio.sleep(LONG_FREEZE_S)
+        else:
+            self.site.thaw(name)
+
+    async def _replace(self, name):
+        if name in self.running:
+            await self._power(name)
+        self.site.empty_disk(name)
+        for account in self.generous, self.strict:
+            account.stops[name], account.lifted[name] = set(), set()
+            account.new.add(name)
+        await self._power(name)
+
+    async def _remove(self, name):
+        """Remove a device from the fleet, which does not keep it from returning."""
+        if name in self.running:
+            await self._power(name)
+            await asyncio.sleep(QUIET_S)
+        for at in sorted(self.running - self.frozen)[:1]:
+            await self.site.remove(name, at)
+
+    async def _sensor(self, name):
+        self.site.blind ^= {name}
+        self.generous.blind.discard(name)
+        self.strict.blind.add(name)
 
 
-@pytest.mark.slow
-@pytest.mark.virtual_time
-async def test_go_with_a_fast_clock_leaves_the_stop_beyond_a_split_in_force(trial):
-    """Few seeds draw this story."""
-    await trial.step("stop", "r2", max(CLOCK_ERRORS_MS))
-    await trial.step("go", "r2", max(CLOCK_ERRORS_MS))
-    await trial.step("stop", "r1")
-    await trial.step("split", "r1")
-    await trial.step("go", "r1")
-    assert trial.judge.may_move() == {*NAMES}
-
-
-@pytest.mark.slow
-@pytest.mark.virtual_time
 @pytest.mark.parametrize("seed", range(30))
-async def test_robots_move_exactly_while_they_may(trial, seed):
+def test_robots_move_only_while_they_may_and_resume_when_they_should(seed):
     choices = random.Random(seed)
-    clocks = choices.sample(CLOCK_ERRORS_MS, 2)
-    for _ in range(STEPS):
-        (action,) = choices.choices(["stop", "go", "split", "power", "sensor"], [3, 4, 3, 3, 1])
-        await trial.step(action, choices.choice(NAMES), choices.choice(clocks))
 
-    for name in sorted({*NAMES} - trial.judge.running):
-        await trial.step("power", name)
-    for name in sorted({*NAMES} - trial.judge.seeing):
-        await trial.step("sensor", name)
-    if trial.judge.apart:
-        await trial.step("split", "r1")
-    await trial.step("go", choices.choice(NAMES), choices.choice(clocks))
-    assert trial.judge.may_move() == {*NAMES}
+    async def story(site):
+        for machine in site.machines.values():
+            machine.wall_offset_ns = choices.choice(CLOCK_ERRORS_S) * 10**9
+        trial = Trial(site, choices.choice([set(), set(), {"r3"}]))
+        await trial.begin()
+        for action in choices.choices([*WEIGHTS], [*WEIGHTS.values()], k=STEPS):
+            await trial.step(action, choices.choice(NAMES), choices.choice(PAUSES_S))
+        await trial.end(choices.choice(NAMES))
+
+    simulate(story, seed, choices.choice([CHAIN, ALL_PAIRS]))
+
+
+STORIES = {
+    "two robots are off during a stop": (
+        "power r2, power r3, stop r1, power r1, power camera, power r2, power r3", ""),
+    "a robot is frozen during a stop": ("split r3, freeze r3, stop r1, freeze r3", ""),
+    "a robot continues after a freeze": ("freeze r2, freeze r2", "r1 r2 r3"),
+    "a robot restarts beside a camera": ("power r2, power r3, power r1, power r1", "r1"),
+    "a board is replaced": ("replace r2, power r2, power r2", "r1 r3"),
+    "the last robot restarts after the others are removed": (
+        "remove r2, remove r3, remove camera, power r1, power r1", ""),
+    "a go follows a brief contact": ("split r3, stop r1, contact r3 0, go r1", "r1 r2"),
+    "a go is outdated when it arrives": (
+        "stop r1, split r2 0, go r1 0, stop r1 0, split r2", ""),
+    "a go has not seen the stop beyond a split": (
+        "split r1, stop r2, go r2, stop r1, go r2, split r1", ""),
+}  # fmt: skip
+"""Stories that few seeds draw: their steps, each with its pause if that is no quiet time, and who moves in the end."""
+
+
+@pytest.mark.long_cases(keep_every=2)
+@pytest.mark.parametrize("name", STORIES)
+def test_story(name):
+    steps, movers = STORIES[name]
+
+    async def story(site):
+        trial = Trial(site)
+        await trial.begin()
+        for action, device, *pause in map(str.split, steps.split(", ")):
+            await trial.step(action, device, *map(float, pause))
+        assert site.moving == {*movers.split()}
+        await trial.end("r1")
+
+    simulate(story, 1, CHAIN)

@@ -9,7 +9,7 @@ from sim.devices.machines import running
 from sim.devices.releases import LAST, PRESENT, release
 from sim.lives.fleet import Fleet, run_fleet
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+pytestmark = pytest.mark.slow
 
 COUNTER = "entry"
 COUNTED_S = 7

@@ -5,11 +5,16 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq.testing import LocalFleet, until
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC
+from flockmq_agent.contract.members import Member
+from flockmq_agent.fleet.catch_up.part import CatchUpPart
 from flockmq_agent.fleet.telemetry.removal import remove_device
+from flockmq_agent.models.rollout.follower import IDLE
 from flockmq_agent.world.reducer import World
 from tests.agent.fleet.disks import quiet
 from tests.agent.operations.swarm import swarm
+from tests.features.hall.commands.robots import start_robot
 
 
 def test_device_that_is_asked_to_remove_itself_is_still_running():
@@ -17,7 +22,7 @@ def test_device_that_is_asked_to_remove_itself_is_still_running():
     publisher = SimpleNamespace(device="a", site="s", node=node, delete=lambda _: True)
     world = World("s", "a").snapshot()
     for name, alive in (("a", True), ("b", False)):
-        assert remove_device(publisher, world, name.encode(), secured=True) == {
+        assert remove_device(publisher, world, name.encode(), revoked=()) == {
             "device": name,
             "topics": 0,
             "alive": alive,
@@ -30,24 +35,23 @@ def test_name_that_no_device_can_have_removes_nothing():
     )
     publisher, world = SimpleNamespace(device="a", site="s", node=node), World("s", "a").snapshot()
     for name in (b"", b"Pump 1", b"+", b"a/b", b"\xff"):
-        assert remove_device(publisher, world, name, secured=False)["topics"] == 0
+        assert remove_device(publisher, world, name, revoked=None)["topics"] == 0
 
 
 @pytest.mark.parametrize("alive", [True, False])
-def test_only_the_links_of_a_running_device_are_deleted(alive):
+def test_nothing_of_a_running_device_is_deleted(alive):
     deleted = []
     description = ("homeassistant/device/flockmq_s_b/config", b"{}", "b")
     wanted = b'{"filters":[],"joins":true}'
     node = SimpleNamespace(
         retained=SimpleNamespace(entries=lambda _: (description,)),
-        retained_value={"flock/v1/s/wanted/b": wanted}.get,
+        retained_value={"flock/v1/s/wanted/b": wanted, "flock/v1/s/status/b": b"{}"}.get,
     )
     publisher = SimpleNamespace(
         device="a", site="s", node=node, delete=lambda topic: deleted.append(topic) or True
     )
     world = SimpleNamespace(
         links={("a", "b"): None},
-        status={"b": None},
         resources={},
         model_status={("b", "m"): None},
         hourly={("b", "visitors"): None, ("c", "visitors"): None},
@@ -59,7 +63,7 @@ def test_only_the_links_of_a_running_device_are_deleted(alive):
         },
         alive=lambda _: ["b"] if alive else [],
     )
-    remove_device(publisher, world, b"b", secured=False)
+    remove_device(publisher, world, b"b", revoked=None)
     others = [
         description[0],
         "flock/v1/s/alert/gas/b/air",
@@ -71,7 +75,7 @@ def test_only_the_links_of_a_running_device_are_deleted(alive):
         "flock/v1/s/floor/b/camera",
         "flock/v1/s/lesson/b/m",
     ]
-    assert deleted == ["flock/v1/s/link/a/b", *([] if alive else others)]
+    assert deleted == ([] if alive else ["flock/v1/s/link/a/b", *others])
 
 
 @pytest.mark.slow
@@ -100,3 +104,41 @@ async def test_removed_device_that_a_spare_reports_as_lost_is_a_problem_until_it
         assert any("fleet remove" in each for each in remedies("a"))
         await remove()
         assert not remedies("a") and not remedies("spare")
+
+
+@pytest.mark.slow
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_removed_robot_that_returns_is_a_member_again(tmp_path, restarts):
+    (tmp_path / "rover.toml").touch()
+
+    def robots():
+        return camera.world.snapshot().robots()
+
+    async with LocalFleet() as fleet:
+        camera = await fleet.add_device({"device": "camera"})
+        await fleet.add_device({"device": "r1", "swarm": str(tmp_path)})
+        await quiet()
+        fleet.cut("r1")
+        await quiet()
+        assert camera.world.snapshot().members["r1"] == Member("lost", robot=True)
+        await camera.publish(REMOVE_TOPIC, "r1")
+        await until(lambda: not robots(), "the removal")
+        assert not camera._parts.require(CatchUpPart).has_fleet()
+        if restarts:
+            await fleet.restart("r1")
+        await fleet.heal()
+        await quiet()
+        assert camera.world.snapshot().members["r1"] == Member("up", robot=True)
+        assert robots() == {"r1"}
+
+
+@pytest.mark.slow
+async def test_device_publishes_its_model_status_again_after_its_removal(tmp_path):
+    topic = "flock/v1/home/model-status/r1/speed"
+    async with LocalFleet("desk") as fleet:
+        await start_robot(fleet, tmp_path)
+        desk = fleet["desk"]
+        await until(lambda: IDLE.encode() in (desk.retained_value(topic) or b""), "its last change")
+        await desk.publish(topic, b"", qos=1, retain=True)  # as `fleet remove` does
+        await until(lambda: desk.retained_value(topic), "the status")

@@ -7,11 +7,13 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.payloads.floor import Unplaced
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.own_sensors import frozen_ms_for, sensors_of_model
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.core.parts.events import StopEvent
 from flockmq_agent.world.floor.own_pose import OwnPose
+from flockmq_agent.world.state.own_programs import OBSTACLES
 from tests.agent.inference.local.rig import Features, Rig, fields, model
 from tests.agent.world.floor_messages import HALL, layout, scan, thing
 
@@ -71,6 +73,15 @@ async def test_blind_lidar_stops_the_robot_at_once():
     async with robot() as rig:
         send(rig, lidar(covers=None, is_partial=True))
         assert not any((await watch(rig, 1))[3:])
+
+
+@pytest.mark.parametrize("listed", ["person", "cat"])
+async def test_object_of_an_unlisted_class_stops_the_robot_also_between_its_detections(listed):
+    async with robot() as rig:
+        send(rig, lidar(covers=replace(HALL, kinds=(listed,)), unplaced=Unplaced()))
+        assert not any((await watch(rig, 1))[3:])
+        send(rig, lidar(covers=replace(HALL, kinds=(listed,))))
+        assert all((await watch(rig, 1))[3:])
 
 
 def locate(rig, problem=""):
@@ -138,6 +149,60 @@ async def test_robot_stops_on_a_dead_reading(source):
         assert not any(permits[17:])
         assert "write sensor_age_max_ms.sonar = 5000 in [model]" in why_stopped(rig)
         assert {result["forecast"][0] for result in rig.published} == {1}
+
+
+def started(rig, stored=b""):
+    """Let the robot record its programs, and return what it stores."""
+    saved = [stored]
+    rig.world.own_programs.restore(stored, {}, saved.append)
+    return saved
+
+
+@pytest.mark.parametrize(
+    ("source", "subject", "is_required"),
+    [
+        (NEAREST, OBSTACLES, True),
+        (NEAREST, "set/tasks", False),
+        ("set/tasks/size", OBSTACLES, False),
+        ("set/tasks/size", "set/tasks", True),
+        ("count/samples", "count/samples", True),
+        ("sum(count/+)", "count/samples", True),
+        ("min(table/gaps/+/m, 100)", "table/gaps", True),
+    ],
+)
+async def test_robot_stops_while_an_agent_that_feeds_its_model_is_not_running(
+    source, subject, is_required
+):
+    async with robot(source) as rig:
+        started(rig)
+        programs = rig.world.own_programs
+        programs.note_heartbeat("helper", "client 1", time.monotonic_ns())
+        programs.note_write("client 1", subject)
+        assert all(await watch(rig, 3))
+        programs.note_failure("helper", "helper")
+        assert set((await watch(rig, 1))[3:]) == {not is_required}
+        programs.note_heartbeat("helper", "client 2", time.monotonic_ns())
+        assert all((await watch(rig, 1))[3:])
+
+
+@pytest.mark.parametrize("source", ["min(sensor/+/sonar/x)", "min(sensor/pi/+/x, 100)"])
+async def test_reading_that_only_a_wildcard_matches_is_required_after_a_restart(source):
+    async with robot(source) as rig:
+        saved = started(rig)
+        send(rig, rig.reading(1, name="sonar"))
+        await watch(rig, 1)
+    async with robot(source) as rig:
+        started(rig, saved[-1])
+        assert not any((await watch(rig, 1))[3:])
+        assert "local/flockmq/agent/sonar/goodbye" in why_stopped(rig)
+        rig.world.own_programs.forget("sonar")
+        assert all((await watch(rig, 1))[3:])
+
+
+@pytest.mark.parametrize(("name", "is_required"), [("other", True), ("m", False)])
+async def test_robot_requires_the_results_of_other_models_on_its_device(name, is_required):
+    async with robot(f"max(inference/pi/{name}/forecast.0, 0)") as rig:
+        assert set((await watch(rig, 3))[3:]) == {not is_required}
 
 
 @pytest.mark.parametrize("limits_ms", [None, {"sonar": 5_000}])
@@ -213,3 +278,13 @@ def test_robots_camera_may_repeat_a_frame_only_as_long_as_the_file_says():
     assert frozen_ms_for(sensors(sensor=[CAMERA]), "front") == 1_400
     assert frozen_ms_for(sensors({"front": 5_000}, sensor=[CAMERA]), "front") == 5_000
     assert sensors(sensor=[CAMERA | {"frozen_ms": 20_000}]).limit_ms("front") == 20_000
+
+
+@pytest.mark.parametrize("moves_robot", [True, False])
+async def test_limit_that_applies_to_no_source_is_reported(moves_robot):
+    limits_ms = {"sonar": 5_000, "snoar": 5_000}
+    own = sensors(limits_ms) if moves_robot else None
+    async with Rig(fields("sensor/pi/sonar/x"), sensors=own, sensor_age_max_ms=limits_ms) as rig:
+        await asyncio.sleep(1)
+        assert "sensor_age_max_ms.snoar" in rig.problems
+        assert ("sensor_age_max_ms.sonar" in rig.problems) != moves_robot

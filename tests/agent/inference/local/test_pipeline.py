@@ -53,7 +53,7 @@ async def test_result_is_emitted_and_published_with_its_times():
         rig.worker.takes_s, heard_ns = 0.02, time.monotonic_ns()
         rig.deliver(replace(rig.reading(4), published_ns=heard_ns - 30 * MS))
         await asyncio.sleep(0.1)
-    result, decision = rig.events
+    result, decision = rig.emitted((ResultEvent, DecisionEvent))
     assert (type(result), result.model, result.lacks) == (ResultEvent, "m version 1", "")
     assert (result.tensors, result.flat.item(), list(result.inputs["x"])) == ((OUTPUT,), 4, [4])
     assert (result.captured_ns, result.filled_ns) == (heard_ns - 30 * MS, heard_ns)

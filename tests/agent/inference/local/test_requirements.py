@@ -10,6 +10,7 @@ from flockmq_agent.contract.payloads.problem import BAD
 from flockmq_agent.core.parts.events import NoResultEvent, ResultEvent, StopEvent
 from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.reports.fields import DeviceReport
+from flockmq_agent.world.state.own_programs import RESTARTING
 from tests.agent.inference.local.rig import Features, Rig, fields, model
 from tests.agent.world.floor_messages import HALL, layout, scan, thing
 from tests.agent.world.world_inputs import resources
@@ -152,6 +153,42 @@ async def test_stop_for_another_cause_ends_the_results_and_is_no_fault_of_the_mo
         rig.own.requirements.hear_stop(StopEvent("operator", "lunch"))
         assert rig.emitted(NoResultEvent) == [NoResultEvent("lunch")]
         assert await rig.send(2) == await rig.send(3) == []
-        assert not rig.status.problem
+        status = rig.status
+        assert (status.inferences, status.withheld, status.failed) == (3, 2, 0)
+        assert not (status.problem or status.last_failure or status.unanswered)
+        assert rig.follower.inputs.results() == (1, 2)
         rig.own.requirements.hear_stop(StopEvent("operator", ""))
         assert await rig.send(4) == [4]
+
+
+async def test_result_is_withheld_if_a_stop_comes_while_the_worker_computes():
+    async with Rig() as rig:
+        rig.worker.takes_s = 0.05
+        await rig.send(1)
+        rig.own.requirements.hear_stop(StopEvent("start", "it was frozen"))
+        await asyncio.sleep(0.1)
+        assert not rig.published
+        assert [result.lacks for result in rig.emitted(ResultEvent)] == ["it was frozen"]
+
+
+async def test_device_that_would_publish_the_result_is_not_asked_during_a_stop():
+    rig = Rig()
+    rig.own.run_through(lambda own, *_: own, is_split=False, is_published_elsewhere=True)
+    async with rig:
+        rig.own.requirements.hear_stop(StopEvent("operator", "lunch"))
+        await rig.send(1)
+        assert (rig.status.inferences, rig.status.withheld, rig.status.failed) == (0, 1, 0)
+
+
+async def test_announced_restart_of_the_agent_stops_the_rover_without_an_alarm(caplog):
+    async with rover() as rig:
+        await drive(rig, SEES, period_s=0.1)
+        caplog.clear()
+        for _ in range(6):
+            rig.world.own_programs.note_restart(time.monotonic_ns())
+            await drive(rig, BLIND, period_s=0.1)
+            assert rig.emitted(StopEvent)[-1].why == RESTARTING
+            await drive(rig, SEES, period_s=0.1)
+        assert "keeps losing" not in str(rig.problems) and "gives no result" not in caplog.text
+        await drive(rig, BLIND)
+        assert "pi/front cannot see" in rig.emitted(StopEvent)[-1].why

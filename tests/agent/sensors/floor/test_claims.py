@@ -63,14 +63,6 @@ async def test_claim_of_a_silent_robot_is_free_within_two_seconds_and_is_not_reg
         assert claims(fleet, "ab") == [TAKEN, MINE]
 
 
-async def test_rejected_pose_ends_its_claim():
-    async with swarm(*"ab", floor=ROBOT) as fleet:
-        await report(fleet)
-        await stand(fleet, 0.3, a=at(4, "Probe 1"), b=at(0))
-        await stand(fleet, 0.1, a=at(4, "Probe 1") | {"valid": False}, b=at(0))
-        assert claims(fleet, "b") == [FREE]
-
-
 @pytest.mark.parametrize(
     ("cause", "after"), [("model", [TAKEN, MINE]), ("operator", [MINE, TAKEN])]
 )
@@ -111,9 +103,20 @@ async def test_each_id_of_a_row_claims_its_object_and_no_other():
         await stand(fleet, 0.2, a=at(0), b=at(1))
         ids = list(rows(fleet, "a", [], "x"))
         assert (len(ids), ids[1], ids[3]) == (5, "0", "b")
-        for claim in ids:
+        for claim in ids[1:]:  # the nearest is the robot b
             await stand(fleet, 0.1, a=at(0, claim), b=at(1))
             assert [key for key, (mine,) in rows(fleet, "a", [], "mine").items() if mine] == [claim]
+
+
+@pytest.mark.parametrize("claim", ["b", "walker"])
+async def test_claim_of_a_robot_or_a_person_is_refused_so_that_it_stays_in_all_rows(claim):
+    floor = ROBOT | {"body": {"kind": "rover"}}
+    async with swarm(*"abc", floor=floor) as fleet:
+        await fleet.device("b").report_obstacle("walker", "Person", 3, 3, shared=True)
+        await stand(fleet, 0.3, a=at(0, claim), b=at(2), c=at(4))
+        assert claim in rows(fleet, "c", [], "x", skip_taken=True)
+        problems = fleet.device("a").report()["problems"]
+        assert f"its claim of {claim} is ignored" in [one["what"] for one in problems]
 
 
 async def test_map_says_who_holds_an_object():
@@ -133,18 +136,21 @@ async def test_map_says_who_holds_an_object():
 
 
 @pytest.mark.parametrize(
-    ("claim", "text"),
+    ("fields", "text"),
     [
-        (["7"], "claim is ['7']"),
-        ("a/b", "claim is 'a/b'"),
-        ("8", "claims 8, which is not on the map"),
+        ({"claim": ["7"]}, "claim is ['7']"),
+        ({"claim": "a/b"}, "claim is 'a/b'"),
+        ({"claim": "8"}, "claims 8, which is not on the map"),
+        ({"Claim": "7"}, "Claim is not a known key"),
+        ({"claimed": 7}, "claimed is not a known key"),
+        ({"claim_id": "7"}, "claim_id is not a known key"),
     ],
 )
-async def test_claim_without_an_effect_is_a_problem_and_the_pose_still_counts(claim, text):
+async def test_claim_without_an_effect_is_a_problem_and_the_pose_still_counts(fields, text):
     async with swarm("a", floor=ROBOT) as fleet:
         await report(fleet)
         for _ in range(15):
-            await publish_pose(fleet, "a", 0, claim=claim)
+            await publish_pose(fleet, "a", 0, **fields)
             await asyncio.sleep(1)
             problems = fleet.device("a").report()["problems"]
         assert [text in f"{one['what']} {one['why']}" for one in problems] == [True]

@@ -248,3 +248,52 @@ def test_more_frequent_poses_never_make_a_standing_body_older(period_ms, most_ms
         if reporter.report(poses.own, at_ms * 10**6):
             reported_ms.append(at_ms)
     assert reported_ms == list(range(0, 2_000, most_ms))
+
+
+def test_compass_beside_metres_needs_a_map_with_a_north():
+    reading = {"x_m": 1, "y_m": 2, "compass_deg": 30}
+    assert "heading_deg = 90 - compass_deg" in history(reading).problem
+    poses = PoseHistory(FloorConfig(pose="pose", origin=(53.5, 10)))
+    poses.add(reading, 0)
+    assert poses.at(0) == pytest.approx((1, 2, math.radians(60)))
+
+
+TURNED = {"x": 0, "y": 0, "z": math.sin(0.5), "w": math.cos(0.5)}
+"""The quaternion of a heading of one radian."""
+ROS_POSE = {"position": {"x": 1, "y": 2, "z": 0}, "orientation": TURNED}
+
+
+@pytest.mark.parametrize(
+    "reading",
+    [
+        ROS_POSE,
+        {"header": {"frame_id": "map"}, "pose": ROS_POSE},
+        {"child_frame_id": "base_link", "pose": {"pose": ROS_POSE, "covariance": [0] * 36}},
+        {"transform": {"translation": {"x": 1, "y": 2}, "rotation": TURNED}},
+        {"x_m": 1, "y_m": 2, "quaternion": {axis: -part for axis, part in TURNED.items()}},
+        {"x_m": 1, "y_m": 2, "qz": 0.48, "qw": 0.88},
+        {"x_m": 1, "y_m": 2, "q": {"x": -0.095, "y": 0.174, "z": 0.47, "w": 0.86}},  # on a slope
+        {"x_m": 1, "y_m": 2, "heading_rad": 1, "orientation": [0, 0, 0, 1]},
+    ],
+)
+def test_quaternion_gives_the_heading(reading):
+    poses = history()
+    poses.add_payload(json.dumps(reading).encode(), 0)
+    assert poses.at(0) == pytest.approx((1, 2, 1), abs=0.01)
+
+
+@pytest.mark.parametrize(
+    ("more", "cause"),
+    [
+        ({"orientation": [0, 0, 0, 1]}, "w may be first or last"),
+        ({"orientation": dict.fromkeys("xyzw", 0)}, "not a quaternion of length 1"),
+        ({"orientation": {"x": 0, "y": 0, "z": 1}}, "not a quaternion of length 1"),
+        ({"orientation": TURNED | {"w": math.nan}}, "not a quaternion of length 1"),
+        ({"orientation": {"x": -0.5, "y": 0.5, "z": -0.5, "w": 0.5}}, "on its side"),
+        ({"rotation": TURNED}, "both orientation and rotation"),
+        ({"position": None, "lat": 53.5, "lon": 10}, "from north or from east"),
+        ({"header": {"frame_id": "odom"}}, "in the frame 'odom'"),
+    ],
+)
+def test_ambiguous_quaternion_is_refused(more, cause):
+    assert cause in history(ROS_POSE | more).problem

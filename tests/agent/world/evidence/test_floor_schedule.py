@@ -21,9 +21,8 @@ def decisions_ms(poses_ms, *, changes_ms=(), scans_ms=(), speed_mps=0.0, has_com
         now_ns = now_ms * MS
         if has_pose := now_ms in poses_ms:
             pose, own = (speed_mps * now_ms / 1e3, 0.0, 0.0), state.own_pose
-            state.set_own_pose(
-                own.followed_by(now_ns, pose) if own else OwnPose("map", now_ns, pose)
-            )
+            own = own.followed_by(now_ns, pose) if own else OwnPose("map", now_ns, pose)
+            state.set_own_pose(own._replace(velocity_mps=(speed_mps, 0.0)))
             schedule.note_pose(now_ns)
         if now_ms in changes_ms:
             schedule.changes.on_change(None)

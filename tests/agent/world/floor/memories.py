@@ -44,6 +44,8 @@ class Memory(LostObjects):
 
     def hear(self, name, *tracks, times=1, step_ms=100, **fields):
         fields = {"frame": "hall", "ttl_ms": 9_000, "period_ms": 200, "covers": HALL} | fields
+        if name.endswith(POSE_REPORT):
+            fields["fields"] = {"battery": 80.0}
         for _ in range(times):
             self.now_ns += step_ms * 10**6
             report = TrackReport(tracks=tracks, **fields)

@@ -109,7 +109,8 @@ def test_view_keeps_its_answers_when_the_world_moves_on():
 def test_long_row_of_landmarks_that_hide_each_other_is_thinned_as_on_the_map():
     floor = world_of(*(landmark(f"{n}-a", 0.3 * n, 0) for n in range(40))).floor(FRAME)
 
-    assert [each.id for each in floor.nearest(20, 0, 2)] == ["38-a", "36-a"]
+    assert len(floor.same_as) == 40 - len(floor.objects) >= 40 / 3  # as in any maximal matching
+    assert {each.id for each in floor.nearest(20, 0, 40)} == floor.objects.keys()
 
 
 def test_last_report_of_a_distant_observer_is_lost_if_the_robot_has_come_near():

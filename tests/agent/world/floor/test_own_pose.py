@@ -33,7 +33,7 @@ def test_steady_turn_is_continued_for_a_second_and_a_half(period_ms):
     assert own.at(10_900 * MS) == pytest.approx(on_circle(10_900))
     assert own.at(99_000 * MS) == pytest.approx(on_circle(11_500))
     assert own.at(7_000 * MS) == pytest.approx(on_circle(7_000), abs=1e-3)
-    assert own.velocity_mps == pytest.approx((math.cos(10), math.sin(10)))
+    assert own.motion.velocity_mps == pytest.approx((1, 0))
     assert len(own.earlier) <= 251
 
 
@@ -47,7 +47,7 @@ def test_jump_of_the_localisation_is_not_continued(period_ms):
     own = history([(at_ms, ahead(at_ms)) for at_ms in range(0, 3_000, period_ms)])
     for at_ms in range(3_000, 6_000, period_ms):
         own = own.followed_by(at_ms * MS, (at_ms / 1_000, 2, 0))
-        assert own.velocity_mps == pytest.approx((1, 0))
+        assert own.motion.velocity_mps == pytest.approx((1, 0))
 
 
 def test_jump_of_the_heading_is_not_continued():
@@ -59,8 +59,8 @@ def test_burst_after_a_stall_gives_the_true_speed():
     arrivals = [*range(0, 1_000, 100), *range(1_497, 1_503), 1_600, 1_700, 1_800, 1_900]
     samples = [(at_ms, ahead(100 * n)) for n, at_ms in enumerate(arrivals)]
     for count in range(16, 21):
-        assert history(samples[:count]).velocity_mps == pytest.approx((1, 0), abs=0.4)
+        assert history(samples[:count]).motion.velocity_mps == pytest.approx((1, 0), abs=0.4)
 
 
 def test_motion_is_not_measured_across_an_outage():
-    assert history([(0, ahead(0)), (2_000, ahead(2_000))]).velocity_mps == (0, 0)
+    assert history([(0, ahead(0)), (2_000, ahead(2_000))]).motion.velocity_mps == (0, 0)

@@ -292,7 +292,6 @@ def test_forbidden_values_from_before_identities_do_not_keep_maps_different(tmp_
 # Limits.
 
 
-@pytest.mark.interpreted
 def test_permission_cache_and_refusal_counters_are_bounded(fleet, monkeypatch):
     monkeypatch.setattr("flockmq_broker.security.acl.permissions.CACHED_TOPICS_MAX", 10)
     monkeypatch.setattr("flockmq_broker.mesh.tables.refused_messages.REFUSED_ORIGINS_MAX", 1)

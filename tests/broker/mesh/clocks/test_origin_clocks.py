@@ -66,7 +66,6 @@ def test_stamps_are_stored_at_intervals_and_restored_after_a_restart():
     assert observe(again, WALL_MS, 6 * S_MS) == REPLAY_MARGIN_MS + S_MS
 
 
-@pytest.mark.interpreted
 def test_number_of_remembered_devices_is_limited(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.clocks.origin_clocks.STREAMS_MAX", 3)
     clocks = OriginClocks({}, 0)

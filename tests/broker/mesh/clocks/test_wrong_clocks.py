@@ -16,6 +16,7 @@ from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.control import Hello, encode_control
 from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.mesh.wire.packing import unpack
+from flockmq_broker.mesh.wire.releases import RELEASE
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.storage.store.state_store import Store
 from sim.network import WALL_MS, Network
@@ -335,7 +336,7 @@ def test_reconciled_value_keeps_its_remaining_lifetime(fleet, name, skew_ms):
 def test_unicast_is_resent_with_the_corrected_stamp():
     mesh = Mesh("a", Random(1), now_ns=0, wall_ms=S_MS)
     mesh.link_up("r", 0)
-    hello = Hello(frame.PROTOCOL, "r", 1, 0, 1, heard=True)
+    hello = Hello(frame.PROTOCOL, "r", 1, 0, 1, heard=True, release=RELEASE)
     receive_records(mesh, "r", encode_control(hello))
 
     def sent_stamp_ms(now_ns):

@@ -194,7 +194,6 @@ def test_newer_value_replaces_a_large_one_everywhere(after):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_message_whose_pieces_have_left_the_log_is_requested_if_it_is_retained(monkeypatch):
     network = row()
     monkeypatch.setattr(log, "LOG_BYTES_MAX", 200_000)

@@ -6,8 +6,6 @@ from flockmq_broker.mesh.delivery import log_writer
 from flockmq_broker.mesh.tables import log
 from sim.network import Network
 
-pytestmark = pytest.mark.interpreted
-
 TAIL, DAY_MS = 8, 86_400_000
 TRIANGLE, CHAIN = [("a", "b"), ("b", "c"), ("a", "c")], [("a", "b"), ("b", "c")]
 SAMPLES = [b"%d" % number for number in range(40)]

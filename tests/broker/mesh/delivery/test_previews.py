@@ -66,7 +66,6 @@ def test_newest_events_precede_the_backlog_even_behind_a_relay_that_was_away_too
     assert network.payloads("c") == network.payloads("a")
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize(("moves", "topics"), [(1, []), (3, ["cart"]), (300, ["hole", "cart"])])
 def test_short_backlog_is_preceded_only_by_the_events_that_replace_its_own(
     monkeypatch, moves, topics
@@ -88,7 +87,6 @@ def test_short_backlog_is_preceded_only_by_the_events_that_replace_its_own(
     assert network.payloads("b") == network.payloads("a")
 
 
-@pytest.mark.interpreted
 def test_linked_fleet_sends_no_previews(monkeypatch):
     monkeypatch.delattr(frame, "encode_preview")
     network = chain()
@@ -97,7 +95,6 @@ def test_linked_fleet_sends_no_previews(monkeypatch):
 
 
 @pytest.mark.slow_cases
-@pytest.mark.interpreted
 @pytest.mark.usefixtures("short_tail")
 @pytest.mark.parametrize("step_ms", [0, 48 * HOUR_MS, -48 * HOUR_MS])
 def test_resting_obstacle_is_stored_until_it_expires_whatever_the_clock_does(step_ms):
@@ -116,7 +113,6 @@ def test_resting_obstacle_is_stored_until_it_expires_whatever_the_clock_does(ste
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.usefixtures("short_tail")
 def test_resting_obstacle_returns_to_a_new_disk_when_no_log_has_it():
     network = chain()

@@ -7,7 +7,7 @@ from flockmq_broker.mesh.tables import log
 from sim.network import Network
 from sim.watcher import CrashKind
 
-pytestmark = [pytest.mark.interpreted, pytest.mark.slow_cases]
+pytestmark = pytest.mark.slow_cases
 
 REVIEW_MS, DAY_MS = 10_000, 86_400_000
 TRIANGLE, CHAIN = [("a", "b"), ("b", "c"), ("a", "c")], [("a", "b"), ("b", "c")]

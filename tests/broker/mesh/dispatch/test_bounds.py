@@ -55,6 +55,7 @@ from flockmq_broker.mesh.wire.frame import (
     encode_frame,
     encode_record,
 )
+from flockmq_broker.mesh.wire.releases import RELEASE
 from flockmq_broker.storage.store.state_store import Store
 
 NOW_NS = 10**12
@@ -74,7 +75,7 @@ def mesh_with_neighbour(restored=None, *, known=0, clock=1):
     mesh = new_mesh(restored)
     mesh.link_up("h", NOW_NS)
     mesh.neighbours.disable_window("h")  # h answers no ping
-    receive(mesh, Hello(1, "h", 1, known, clock, True))
+    receive(mesh, Hello(1, "h", 1, known, clock, True, release=RELEASE))
     return mesh
 
 
@@ -127,7 +128,7 @@ def test_hello_with_impossible_clock_is_rejected(tmp_path, clock):
 def test_hello_with_impossible_incarnation_is_rejected(incarnation):
     mesh = new_mesh()
     mesh.link_up("h", NOW_NS)
-    receive(mesh, Hello(1, "h", incarnation, 0, 1, True))
+    receive(mesh, Hello(1, "h", incarnation, 0, 1, True, release=RELEASE))
     assert [type(event) for event in take_events(mesh)] == [ProtocolViolation]
 
 

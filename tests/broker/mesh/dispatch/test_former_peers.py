@@ -44,7 +44,6 @@ def fleet_with_many_streams():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_restored_link_sends_only_changed_digest_entries(digests_sent):
     network = fleet_with_many_streams()
     network.partition([("a", "b")])
@@ -61,7 +60,6 @@ def test_restored_link_sends_only_changed_digest_entries(digests_sent):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_restarted_neighbour_is_sent_a_full_digest(digests_sent):
     network = fleet_with_many_streams()
     network.kill("b")
@@ -117,7 +115,6 @@ def test_only_the_latest_former_peers_are_remembered():
     assert former_peers.resume(new_peer(last_but_one, 1)) == [(last_but_one, 1)]
 
 
-@pytest.mark.interpreted
 def test_unanswered_request_is_repeated_when_link_returns(monkeypatch):
     network = Network("abc", [("a", "b"), ("b", "c")])
     network.run(4_000)
@@ -143,7 +140,6 @@ def new_peer(name, incarnation):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_inconsistent_digest_is_requested_again_until_one_is_consistent(digests_sent):
     network = fleet_with_many_streams()
     a, b = (network.devices[name].running for name in "ab")

@@ -33,6 +33,7 @@ from flockmq_broker.mesh.wire.control import (
     Ping,
     decode_control,
 )
+from flockmq_broker.mesh.wire.releases import RELEASE
 from flockmq_broker.security.signing.strength import TagStrength
 from sim.publishing import grouped
 from tests.broker.mesh.hostile_neighbour import KINDS, Driver, HostileNeighbour, containers
@@ -72,7 +73,7 @@ def small_limits(monkeypatch):
 def introduce(driver, *peers, budget=1 << 20):
     for peer in peers:
         driver.link_up(peer, budget)
-        driver.receive_records(peer, Hello(1, peer, 1, 0, 1, True))
+        driver.receive_records(peer, Hello(1, peer, 1, 0, 1, True, release=RELEASE))
     driver.settle()
 
 
@@ -88,7 +89,16 @@ def test_random_hostile_frames_never_make_the_mesh_raise_or_spin(seed):
         if peer not in driver.budgets or drawn < 0.02:
             driver.link_up(peer, random.choice((0, 0, 1, 3_000, 1 << 20)))
             if random.random() < 0.8:
-                hello = Hello(1, peer, 1, 0, 1, random.random() < 0.5, medium=random.randrange(4))
+                hello = Hello(
+                    1,
+                    peer,
+                    1,
+                    0,
+                    1,
+                    random.random() < 0.5,
+                    medium=random.randrange(4),
+                    release=RELEASE,
+                )
                 driver.receive_records(peer, hello)
             driver.mesh.neighbours.set_medium(random.randrange(3), driver.now_ns)
         elif drawn < 0.04:
@@ -119,7 +129,6 @@ def test_random_hostile_frames_never_make_the_mesh_raise_or_spin(seed):
 @pytest.mark.slow
 @pytest.mark.parametrize("budget", [0, pytest.param(1, marks=pytest.mark.long), 1 << 20])
 @pytest.mark.parametrize("only", [None, Header, *KINDS], ids=lambda of: of and of.__name__)
-@pytest.mark.interpreted
 def test_memory_stays_bounded_under_hostile_records(small_limits, budget, only):
     random = Random(budget)
     driver = Driver(random)
@@ -141,7 +150,6 @@ def test_memory_stays_bounded_under_hostile_records(small_limits, budget, only):
 @pytest.mark.long
 @pytest.mark.parametrize("strength", list(TagStrength))
 @pytest.mark.parametrize("only", [None, Header])
-@pytest.mark.interpreted
 def test_memory_stays_bounded_under_bundles_with_valid_tags(
     small_limits, monkeypatch, tmp_path, strength, only
 ):
@@ -243,7 +251,7 @@ def test_invalid_device_names_are_rejected(name):
     for row in rows:
         driver.receive_records("h", row)
     driver.link_up("i")
-    driver.receive_records("i", Hello(1, name, 1, 0, 1, True))
+    driver.receive_records("i", Hello(1, name, 1, 0, 1, True, release=RELEASE))
     driver.settle()
     assert len(driver.violations()) == len(rows) + 1
     assert all(reason.isprintable() and len(reason) < 200 for reason in driver.violations())
@@ -252,8 +260,10 @@ def test_invalid_device_names_are_rejected(name):
 def test_neighbour_with_wrong_name_is_disconnected_once_and_then_ignored():
     driver = Driver(Random(1))
     driver.link_up("h")
-    driver.receive_records("h", *[Hello(1, "x" * 4_000, 1, 0, 1, True)] * 10, bundle("o", 1))
-    driver.receive_records("h", Hello(1, "h", 1, 0, 1, True))
+    driver.receive_records(
+        "h", *[Hello(1, "x" * 4_000, 1, 0, 1, True, release=RELEASE)] * 10, bundle("o", 1)
+    )
+    driver.receive_records("h", Hello(1, "h", 1, 0, 1, True, release=RELEASE))
     driver.settle()
     (reason,) = driver.violations()
     assert len(reason) < 200
@@ -261,7 +271,6 @@ def test_neighbour_with_wrong_name_is_disconnected_once_and_then_ignored():
     assert not driver.delivered()
 
 
-@pytest.mark.interpreted
 def test_records_after_the_one_that_closed_the_link_are_ignored(monkeypatch):
     """They may be hundreds of bundles, each with a signature to check."""
     driver, handled, original = Driver(Random(1)), [], RecordDispatcher.dispatch
@@ -269,14 +278,16 @@ def test_records_after_the_one_that_closed_the_link_are_ignored(monkeypatch):
         RecordDispatcher, "dispatch", lambda *given: (handled.append(given), original(*given))
     )
     driver.link_up("h")
-    driver.receive_records("h", Hello(1, "x", 1, 0, 1, True), *[Ping(1, 0, 0)] * 50)
+    driver.receive_records(
+        "h", Hello(1, "x", 1, 0, 1, True, release=RELEASE), *[Ping(1, 0, 0)] * 50
+    )
     assert len(handled) == 1
     assert driver.mesh.statistics().counters["links_closed"] == 1
 
 
 REQUESTS = {
     "pings": Ping(1, 0, 0),
-    "hellos": Hello(1, "h", 1, 0, 1, False),
+    "hellos": Hello(1, "h", 1, 0, 1, False, release=RELEASE),
     "bundle requests": BundleRequest([("a", 5, 0, 0, 9, 9)] * 300),
     "digest requests": frame.encode_record(frame.DIGEST_REQUEST, b""),
     "digests": Digest(True, True, False, 0, 0, 0, []),
@@ -328,7 +339,6 @@ def test_false_incarnation_in_a_digest_does_not_separate_honest_devices():
     assert hello.known == INCARNATION_KNOWN_MAX
 
 
-@pytest.mark.interpreted
 def test_incarnations_from_digests_are_remembered_within_a_limit(small_limits):
     driver = Driver(Random(1))
     introduce(driver, "h")
@@ -342,7 +352,7 @@ def test_incarnations_from_digests_are_remembered_within_a_limit(small_limits):
 def test_neighbour_with_clock_near_the_limit_does_not_block_publishing():
     driver = Driver(Random(1))
     driver.link_up("h")
-    driver.receive_records("h", Hello(1, "h", 1, 0, CLOCK_ADOPTED_MAX - 1, True))
+    driver.receive_records("h", Hello(1, "h", 1, 0, CLOCK_ADOPTED_MAX - 1, True, release=RELEASE))
     driver.settle()
     for _ in range(9):
         clock = driver.mesh.publish("t", b"x", driver.now_ns, Policy(qos=1))
@@ -350,7 +360,7 @@ def test_neighbour_with_clock_near_the_limit_does_not_block_publishing():
     assert CLOCK_ADOPTED_MAX - (1 << 16) <= clock < CLOCK_MAX
     honest = Driver(Random(2))
     introduce(honest, "h")
-    honest.receive_records("h", Hello(1, "h", 1, 0, CLOCK_ADOPTED_MAX, True))
+    honest.receive_records("h", Hello(1, "h", 1, 0, CLOCK_ADOPTED_MAX, True, release=RELEASE))
     assert honest.mesh.clock(honest.now_ns) < CLOCK_ADOPTED_MAX
     driver.mesh.set_wall_clock(1 << 70, driver.now_ns, synchronised=True)
     assert driver.mesh.publish("t", b"x", driver.now_ns) < CLOCK_MAX
@@ -388,7 +398,7 @@ def test_thousand_reconnects_leak_nothing_and_lose_nothing():
     for number in range(1, 1_001):
         driver.link_up("h", number % 3 * 1_000)
         if number % 5:
-            driver.receive_records("h", Hello(1, "h", 1, 0, 1, bool(number % 2)))
+            driver.receive_records("h", Hello(1, "h", 1, 0, 1, bool(number % 2), release=RELEASE))
             driver.receive_records("h", IHave([(f"z{number}", lane, 1, 1, 1) for lane in (2, 5)]))
         driver.receive_records("g", bundle("g", number))
         driver.settle()
@@ -397,7 +407,6 @@ def test_thousand_reconnects_leak_nothing_and_lose_nothing():
     assert driver.delivered() == [b"%d" % number for number in range(1, 1_001)]
 
 
-@pytest.mark.interpreted
 def test_unrequested_history_is_accepted_up_to_the_size_of_a_log(small_limits):
     restored = RestoredState(2, passed={("o", 5): (1, 10_000)}, first_boot=False)
     driver = Driver(Random(1), restored)
@@ -410,7 +419,6 @@ def test_unrequested_history_is_accepted_up_to_the_size_of_a_log(small_limits):
     assert driver.delivered()[-1] == b"10001"
 
 
-@pytest.mark.interpreted
 def test_control_queue_of_neighbour_that_does_not_read_is_limited_in_bytes(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.link.frame_builder.CONTROL_BYTES_MAX", 10_000)
     driver = Driver(Random(1))

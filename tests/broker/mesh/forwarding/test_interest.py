@@ -79,7 +79,6 @@ def test_ring_that_breaks_serves_a_reader_from_its_muted_side_at_once():
     assert scan(network, 10) == 10
 
 
-@pytest.mark.interpreted
 def test_device_that_reads_a_topic_only_after_its_expiry_mutes_it(monkeypatch):
     receive = BundleIntake.receive_bundle
 
@@ -184,7 +183,6 @@ def test_last_value_is_not_repeated_in_a_new_incarnation():
     assert network.payloads("b").count(network.payloads("a")[-1]) == 1
 
 
-@pytest.mark.interpreted
 def test_mute_ends_only_when_its_topic_has_been_silent_for_long(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.forwarding.muting.FORGET_MS", 6_000)
     network = muted()
@@ -193,7 +191,6 @@ def test_mute_ends_only_when_its_topic_has_been_silent_for_long(monkeypatch):
         assert mesh(network, "c").muting.is_unread("a", "t") == is_muted
 
 
-@pytest.mark.interpreted
 def test_unchanged_mutes_are_sent_only_to_renew_them(monkeypatch):
     network, receivers, apply = muted("ac"), [], PeerMutes.apply
     monkeypatch.setattr(

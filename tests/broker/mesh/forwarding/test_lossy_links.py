@@ -94,7 +94,6 @@ def under_loss():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_copies_shorten_the_delay_under_loss_without_more_frames(monkeypatch):
     p99_ms, frames = under_loss()
     monkeypatch.setattr(LinkLoss, "update", lambda *_: None)

@@ -30,7 +30,6 @@ def test_cpu_starved_rovers_send_less_than_50_percent_more():
 
 
 @pytest.mark.long
-@pytest.mark.interpreted
 def test_waiting_for_queues_saves_starved_rovers_a_quarter_of_their_grafts(monkeypatch):
     """The number of grafts varies twofold with the seed."""
 
@@ -117,7 +116,6 @@ def gap_ms(kind, jitter_ms, links="ar rb ad db", silent="{parent}b", before_sile
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("kind", "jitter_ms", "gap_max_ms"),
     [
@@ -137,7 +135,6 @@ def test_waiting_for_queues_delays_no_subscriber_and_no_link_without_a_queue(
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize("kind", ["scan", "command"])
 @pytest.mark.parametrize(
     ("links", "silent"),

@@ -161,7 +161,6 @@ def test_call_across_four_hops_survives_the_crash_of_a_relay(seed):
 
 
 @pytest.mark.parametrize("victim", "bcd")
-@pytest.mark.interpreted
 def test_relay_that_silently_stops_is_bypassed(victim):
     names = "abcdefgh"
     network = network_with_routes(names, ring(names))
@@ -231,7 +230,6 @@ def test_message_without_route_is_sent_when_the_destination_publishes():
     assert counter(network, "a", "unicast_resent") <= sends + 1
 
 
-@pytest.mark.interpreted
 def test_destination_that_does_not_answer_is_reported_as_unanswered():
     network = network_with_routes("ab", line("ab"))
     network.devices["b"].mesh.receive = lambda *_: None
@@ -279,7 +277,6 @@ def test_routing_loop_through_the_origin_is_detected_at_once():
     assert failures(network, "a") == ["unreachable"]
 
 
-@pytest.mark.interpreted
 def test_retransmissions_are_few_and_spread_over_the_deadline():
     network = network_with_routes("ab", line("ab"))
     mesh = network.devices["b"].mesh

@@ -120,7 +120,6 @@ def test_numbers_in_flight_stay_within_the_duplicate_window():
         mesh.publish("t", b"", 0, Policy(lifetime_ms=1_000, to="b"))
 
 
-@pytest.mark.interpreted
 def test_numbers_of_a_forgotten_destination_are_not_reused(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.tables.unicast_in_flight.UNICAST_DESTINATIONS_MAX", 2)
     mesh = mesh_linked_to("b")
@@ -282,7 +281,6 @@ class UnreliableRelay:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
-@pytest.mark.interpreted
 def test_unreliable_relay_causes_neither_duplicates_nor_silent_losses(seed):
     random = Random(seed)
     names = "abcdefgh"

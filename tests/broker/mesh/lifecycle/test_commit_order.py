@@ -122,7 +122,6 @@ def test_program_can_have_a_turn_at_qos_1_stored_before_it_is_sent():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_counters_add_up_over_several_lost_starts():
     network = Network("ab", [("a", "b")])
     mesh = network.devices["a"].running

@@ -54,7 +54,6 @@ def test_only_unnamed_programs_are_forgotten_for_their_silence():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_new_names_are_accepted_for_ever_and_used_ones_stay(monkeypatch):
     for module in (departures, stream_table):
         monkeypatch.setattr(module, "STREAMS_MAX", 10)
@@ -84,7 +83,6 @@ def test_new_message_of_a_forgotten_name_is_fetched_after_an_absence():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_names_that_sent_only_at_qos_0_are_evicted_too(monkeypatch):
     for module in (departures, stream_table):
         monkeypatch.setattr(module, "STREAMS_MAX", 3)
@@ -107,7 +105,6 @@ def test_old_history_does_not_hide_that_an_origin_was_active_until_this_device_j
     assert known.may_be_repeat(recent)
 
 
-@pytest.mark.interpreted
 def test_bundle_of_a_forgotten_origin_is_counted_and_not_delivered_again():
     program = "program-0123abcd"
     network = fleet_with([program])

@@ -72,7 +72,6 @@ def test_catching_up_waits_for_history_that_queues_on_a_slow_link():
     assert history_when_caught_up(network, 50_000) == 100
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize(("lossy_ms", "events"), [(1_500, 4), (REBUILD_MS, 0)])
 def test_catching_up_waits_for_a_repeated_request_but_not_for_ever(monkeypatch, lossy_ms, events):
     network = restart_after_urgent_events(2, PathConditions(150, 0))

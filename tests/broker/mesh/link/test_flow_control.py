@@ -98,7 +98,6 @@ def test_relay_slows_down_the_publisher_while_its_neighbour_still_reads():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_neighbour_that_accepts_nothing_is_suspended_and_catches_up(monkeypatch):
     edges = [("a", "b"), ("a", "c"), ("b", "d"), ("a", "d")]
     network = Network("abcd", edges, latency_ms=(3, 3))

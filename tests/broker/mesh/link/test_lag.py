@@ -155,7 +155,6 @@ def test_one_slow_rover_does_not_delay_the_others(slow):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_rovers_that_do_not_notice_their_lag_fail(monkeypatch):
     monkeypatch.setattr(Lag, "on_timer", lambda *_: None)
     _, before, short, _ = throttle(9, slice(None), 1 / 2)

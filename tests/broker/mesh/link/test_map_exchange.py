@@ -7,8 +7,6 @@ from flockmq_broker.mesh.link.map_exchange import MapExchange
 from flockmq_broker.mesh.retained_map.differences import Differences
 from flockmq_broker.mesh.retained_map.retained_map import RetainedEntry, RetainedMap
 
-pytestmark = pytest.mark.interpreted
-
 
 def starts_ms(difference_at, until_ms, *, logs_can_repair=False, queueing_ms=0, is_new=False):
     """Compare the maps every 100 ms, and return when reconciliations start. Each ends at once, without success."""

@@ -11,7 +11,6 @@ from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.tables import log
 from tests.broker.mesh.graph import Graph
 
-pytestmark = pytest.mark.interpreted
 LARGE = Random(0).randbytes(LARGE_MESSAGE_BYTES_MAX)
 TURN_BYTES_MAX = PIECES_BYTES_MAX + 2 * FRAME_BYTES_MAX
 

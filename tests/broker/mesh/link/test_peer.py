@@ -18,8 +18,6 @@ from flockmq_broker.mesh.wire.control import Digest
 from flockmq_broker.mesh.wire.fragments import FRAGMENT_HEAD_BYTES, FRAGMENTS_MAX
 from tests.broker.mesh.graph import Graph
 
-pytestmark = pytest.mark.interpreted
-
 NOW = 60_000 * MS
 STREAM = ("o", 5)
 

@@ -286,7 +286,6 @@ def test_new_obstacle_does_not_wait_for_the_history_after_a_restart(links):
     assert max(radio.delays_ms("b", "new")) < SCAN_MS
 
 
-@pytest.mark.interpreted
 def test_restarted_device_requests_what_it_has_missed_before_its_history(monkeypatch):
     """A fast link carries the whole answer to the first request before the second arrives."""
     radio, obstacle = Radio(ab=2), {"qos": 1, "priority": 1, "lifetime_ms": 60_000}

@@ -11,8 +11,6 @@ from flockmq_broker.mesh.repair import certificate_requests
 from flockmq_broker.mesh.wire.control import Certificates
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 
-pytestmark = pytest.mark.interpreted
-
 
 class Neighbour:
     """Its certificates are the numbers of their keys, as text."""

@@ -26,8 +26,6 @@ from flockmq_broker.mesh.tables.loss_counts import LossCounts
 from flockmq_broker.mesh.tables.streams import ReliableStream
 from flockmq_broker.mesh.wire.control import BundleRequest, Hello
 
-pytestmark = pytest.mark.interpreted
-
 STREAM = ("o", 5)
 
 

@@ -141,7 +141,6 @@ def test_replacement_just_after_a_brief_link_stays():
     assert field.value_at_home() == b"done"
 
 
-@pytest.mark.interpreted
 def test_only_the_latest_writes_are_defended(monkeypatch):
     monkeypatch.setattr(early_writes, "RETAINED_ENTRIES_MAX", 2)
     field = Field()

@@ -300,7 +300,6 @@ def test_old_large_value_reaches_a_new_board_after_its_placeholder_was_alone():
     assert_values_everywhere(network, {"x": large})
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize("size", [1, 300_000])
 def test_log_brings_no_deleted_value_back_whose_tombstone_is_gone(monkeypatch, size):
     """Releases up to 0.7.0 drop old tombstones instead of compacting them."""
@@ -349,7 +348,6 @@ def test_forged_compacted_tombstone_does_not_delete_a_recent_status(tmp_path):
 
 @pytest.mark.slow_cases
 @pytest.mark.parametrize("old", [5, 1])
-@pytest.mark.interpreted
 def test_evicted_values_are_not_sent_endlessly(monkeypatch, old):
     monkeypatch.setattr(
         "flockmq_broker.mesh.retained_map.retained_map.RETAINED_MERGED_TOPICS_MAX", 30
@@ -543,7 +541,6 @@ def test_value_that_was_shared_with_an_early_date_beats_an_older_concurrent_one(
     assert_values_everywhere(network, {"x": b"a"})
 
 
-@pytest.mark.interpreted
 def test_log_does_not_restore_a_signed_value_whose_tombstone_was_evicted(tmp_path, monkeypatch):
     for limit in ("RETAINED_ENTRIES_MAX", "TOMBSTONES_MIN"):
         monkeypatch.setattr(f"flockmq_broker.mesh.retained_map.retained_map.{limit}", 2)
@@ -560,7 +557,6 @@ def test_log_does_not_restore_a_signed_value_whose_tombstone_was_evicted(tmp_pat
         assert not any(values(network).values())
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize("restarts_alone", [False, True])
 def test_log_does_not_give_a_new_board_a_deleted_signed_value(
     tmp_path, monkeypatch, restarts_alone
@@ -617,7 +613,6 @@ def test_forged_compacted_tombstone_only_delays_a_signed_value(tmp_path):
     assert_values_everywhere(network, {"x": b"valid"})
 
 
-@pytest.mark.interpreted
 def test_write_times_of_evicted_topics_are_deleted(monkeypatch):
     for limit in ("RETAINED_ENTRIES_MAX", "TOMBSTONES_MIN"):
         monkeypatch.setattr(f"flockmq_broker.mesh.retained_map.retained_map.{limit}", 4)

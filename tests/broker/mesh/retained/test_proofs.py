@@ -221,7 +221,6 @@ def test_bundle_with_several_messages_is_not_stored_as_proof(signed_fleet):
     assert signed_fleet.mesh().retained.proof("other") is None
 
 
-@pytest.mark.interpreted
 def test_stored_proofs_are_limited_in_bytes(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.retained_map.retained_map.PROOFS_BYTES_MAX", 100)
     held, control = RetainedMap(), "flock/v1/s/certificate/a"

@@ -152,7 +152,6 @@ def test_newcomer_receives_the_whole_map_at_once():
     assert maps(network)[0] == maps(network)[1]
 
 
-@pytest.mark.interpreted
 def test_two_full_maps_become_equal_and_then_idle(monkeypatch):
     monkeypatch.setattr(
         "flockmq_broker.mesh.retained_map.retained_map.RETAINED_MERGED_TOPICS_MAX", 200

@@ -26,6 +26,7 @@ from flockmq_broker.mesh.wire.control import (
 )
 from flockmq_broker.mesh.wire.frame import encode_frame
 from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.mesh.wire.releases import RELEASE
 
 NOW_NS = 10**12
 WALL_MS = 1_700_000_000_000
@@ -39,7 +40,7 @@ def mesh_with_neighbour(count=0):
     mesh = Mesh("a", Random(1), now_ns=NOW_NS, wall_ms=WALL_MS, restored=restored)
     mesh.link_up("h", NOW_NS)
     mesh.neighbours.disable_window("h")  # h answers no ping
-    receive(mesh, Hello(1, "h", 1, 0, CLOCK, True))
+    receive(mesh, Hello(1, "h", 1, 0, CLOCK, True, release=RELEASE))
     receive(mesh, Digest(True, True, False, 0, mesh.retained.hash, 0, []))
     mesh.frames_to_send("h", 1 << 24, NOW_NS)
     take_events(mesh)
@@ -152,7 +153,6 @@ def test_neighbour_may_ask_again_in_the_next_time_window():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_queues_for_neighbour_that_does_not_read_are_bounded(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.link.map_exchange.RECONCILE_DUE_MAX", 1_000)
     mesh = mesh_with_neighbour(200)

@@ -68,7 +68,6 @@ def test_year_of_a_thousand_deletions_a_day_fits_into_ten_megabytes():
     assert sum(map(sys.getsizeof, compacted._buckets.values())) < 10_000_000
 
 
-@pytest.mark.interpreted
 def test_evicted_tombstone_is_compacted(monkeypatch):
     for limit in ("RETAINED_ENTRIES_MAX", "TOMBSTONES_MIN"):
         monkeypatch.setattr(f"flockmq_broker.mesh.retained_map.retained_map.{limit}", 1)
@@ -97,7 +96,6 @@ def test_store_merges_compacted_tombstones_from_its_database_and_its_journal(tmp
     assert (compacted.get(2**64 - 1), compacted.get(1)) == ((9, 2**64 - 1, 3), (6, 1, 0))
 
 
-@pytest.mark.interpreted
 def test_tombstones_are_fetched_from_one_neighbour_at_a_time():
     graph = Graph({name: name for name in "abc"}, [("a", "b"), ("a", "c")])
     mesh, pause_ns = graph.meshes["a"], TOMBSTONES_PAUSE_MS * MS

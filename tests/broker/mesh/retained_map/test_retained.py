@@ -99,7 +99,6 @@ def test_tombstones_below_the_horizon_are_removed_and_not_accepted_again():
     assert held.horizon == 6, "it follows a clock that is set back"
 
 
-@pytest.mark.interpreted
 def test_topics_with_the_same_hash_do_not_break_the_map(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.retained_map.retained_map.text_hash", lambda topic: 5)
     one, other = RetainedMap(), RetainedMap()
@@ -116,7 +115,6 @@ def test_topics_with_the_same_hash_do_not_break_the_map(monkeypatch):
 @pytest.mark.slow
 @settings(max_examples=50)
 @given(st.lists(st.tuples(st.integers(0, 11), st.integers(1, 30), st.booleans()), max_size=80))
-@pytest.mark.interpreted
 def test_map_over_its_limit_evicts_oldest_tombstones_then_oldest_values(rows):
     with pytest.MonkeyPatch.context() as patch:
         for limit in ("RETAINED_MERGED_TOPICS_MAX", "RETAINED_ENTRIES_MAX"):

@@ -22,8 +22,6 @@ SMALL = {
     "TOMBSTONES_MIN": 2,
 }
 
-pytestmark = pytest.mark.interpreted
-
 
 @pytest.fixture
 def small_limits(monkeypatch):

@@ -149,7 +149,6 @@ def test_device_does_not_claim_to_hold_the_bundles_that_it_has_moved_past():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_late_large_message_survives_a_restart_between_its_pieces(monkeypatch):
     payload = Random(1).randbytes(300_000)
     network, pieces, join_late = moved_past([payload]), [], delivery.join_late

@@ -179,7 +179,6 @@ def test_bundles_that_the_origin_sent_and_forgot_leave_the_totals_equal():
     assert [total.messages for total in totals] == [5, 5, 5]
 
 
-@pytest.mark.interpreted
 def test_messages_that_come_late_are_subtracted(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.delivery.log_writer.OWN_STORED_BUNDLES", 2)
     network = in_a_row(3)
@@ -190,7 +189,6 @@ def test_messages_that_come_late_are_subtracted(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_count_is_a_lower_bound_while_no_neighbour_answers(monkeypatch):
     network, requests = in_a_row(3), []
     monkeypatch.setattr(TotalsExchange, "on_request", lambda *each: requests.append(each))
@@ -205,7 +203,6 @@ def test_count_is_a_lower_bound_while_no_neighbour_answers(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.long_cases
-@pytest.mark.interpreted
 @pytest.mark.parametrize("seed", range(2))
 def test_counts_are_true_under_long_outages_with_small_logs(seed):
     mix = FaultMix(
@@ -290,7 +287,6 @@ def test_running_total_is_discarded_if_an_earlier_release_has_moved_the_position
     assert stream.loss_counts.missing() == {"a": (7, False)}
 
 
-@pytest.mark.interpreted
 def test_total_that_is_ahead_waits_until_the_stream_has_caught_up():
     stream = Skipped()
     stream.hear((1, 0), (1, 12), 57)
@@ -302,7 +298,6 @@ def test_total_that_is_ahead_waits_until_the_stream_has_caught_up():
 
 
 @pytest.mark.parametrize(("has_better", "total"), [(True, 107), (False, 40)])
-@pytest.mark.interpreted
 def test_total_of_another_count_is_adopted_only_if_no_comparable_one_comes(has_better, total):
     stream = Skipped()
     stream.hear((1, 1), (1, 9), 40)
@@ -318,7 +313,6 @@ def test_total_of_another_count_is_adopted_only_if_no_comparable_one_comes(has_b
 @pytest.mark.parametrize(
     ("after", "counts"), [(9, [0, 130]), (11, [100, 30])], ids=["touching", "apart"]
 )
-@pytest.mark.interpreted
 def test_gaps_that_touch_share_one_count(after, counts):
     stream = Skipped()
     stream.hear((1, 0), (1, 9), 107)
@@ -330,7 +324,6 @@ def test_gaps_that_touch_share_one_count(after, counts):
 
 @pytest.mark.parametrize("counted_first", [True, False])
 @pytest.mark.parametrize(("filled", "missing"), [((1, 2), (100, True)), ((3, 4), (7, False))])
-@pytest.mark.interpreted
 def test_count_is_a_lower_bound_once_an_unknown_number_of_messages_has_filled_a_part(
     counted_first, filled, missing
 ):
@@ -347,7 +340,6 @@ def test_count_is_a_lower_bound_once_an_unknown_number_of_messages_has_filled_a_
 @pytest.mark.parametrize(
     ("messages", "total"), [(5, Total((1, 0), (1, 12), 112)), (UNCOUNTED, None)]
 )
-@pytest.mark.interpreted
 def test_skip_adds_its_messages_to_the_total_or_calls_for_a_new_one(messages, total):
     stream = Skipped()
     stream.hear((1, 0), (1, 9), 107)

@@ -58,7 +58,6 @@ def test_returned_value_is_reported_also_after_a_restart_until_it_changes_or_ten
     assert returned.topics() == ()
 
 
-@pytest.mark.interpreted
 def test_only_the_most_recently_returned_values_are_reported(monkeypatch):
     monkeypatch.setattr(returned_values, "RETURNED_MAX", 2)
     held, returned = device()

@@ -7,8 +7,6 @@ import pytest
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.tables.sampler import TOPICS_MAX, Sampler
 
-pytestmark = pytest.mark.interpreted
-
 
 def samples(sampler, times_ms, topic="t", lifetime_ms=2_500, properties=b""):
     """Publish at these times, and return those at which the message was a sample."""

@@ -18,8 +18,6 @@ from flockmq_broker.mesh.wire.skip import Skip, decode_skip, encode_skip
 from sim.scenarios.busy_hall import stay_away
 from sim.scene import Scene
 
-pytestmark = pytest.mark.interpreted
-
 ORDERS = [b"order %d" % number for number in range(6)]
 
 

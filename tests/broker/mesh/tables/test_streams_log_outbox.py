@@ -130,7 +130,6 @@ def test_best_effort_stream_accepts_each_sequence_once_within_its_window(rows):
     st.integers(0, 30),
     st.integers(5, 40),
 )
-@pytest.mark.interpreted
 def test_log_evicts_the_oldest_and_reports_its_low_water_mark(sequences, after, upto, bound):
     log = BundleLog()
     limit, log_module.LOG_BUNDLES_MAX = log_module.LOG_BUNDLES_MAX, bound
@@ -183,7 +182,6 @@ def live_bytes():
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 def test_full_log_of_expired_bundles_takes_little_more_than_their_headers(
     monkeypatch,
 ):
@@ -294,7 +292,6 @@ def test_outbox_skips_expired_best_effort_bundles_but_sends_reliable_ones():
     assert pop_all(outbox, 10 * MS) == [reliable]
 
 
-@pytest.mark.interpreted
 def test_full_outbox_drops_the_oldest_of_the_least_urgent():
     outbox = Outbox()
     limit, outbox_module.OUTBOX_BUNDLES_MAX = outbox_module.OUTBOX_BUNDLES_MAX, 3
@@ -348,7 +345,6 @@ def log_of(count, **options):
     return log, rows[0].stream, rows
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize(("limit", "value"), [("LOG_BUNDLES_MAX", 3), ("LOG_BYTES_MAX", 3_500)])
 def test_log_evicts_at_either_of_its_limits(monkeypatch, limit, value):
     monkeypatch.setattr(log_module, limit, value)
@@ -359,7 +355,6 @@ def test_log_evicts_at_either_of_its_limits(monkeypatch, limit, value):
     assert (log.low_water_marks[stream], log.evicted, len(log)) == ((1, 2), 2, 3)
 
 
-@pytest.mark.interpreted
 def test_stream_is_trimmed_to_its_quota_but_not_beyond_a_position(monkeypatch):
     monkeypatch.setattr(log_module, "LOG_STREAM_BYTES_MAX", 2_500)
     log, stream, rows = log_of(5, size=1_000)
@@ -377,7 +372,6 @@ def test_stream_is_trimmed_to_its_quota_but_not_beyond_a_position(monkeypatch):
     assert len(log.encoded(stream, (1, 4), (1, 5))[0][0]) == len(rows[3].head) + 600
 
 
-@pytest.mark.interpreted
 def test_skips_are_stored_once_they_have_replaced_enough_bytes_and_count_their_messages(
     monkeypatch,
 ):
@@ -412,7 +406,6 @@ def test_position_before_a_skip_that_the_log_lacks_is_not_taken_for_skipped():
     assert held == [1, 5, 6]
 
 
-@pytest.mark.interpreted
 def test_header_of_the_same_size_takes_nothing_from_the_quota(monkeypatch):
     log, stream, (bundle,) = log_of(1)
     monkeypatch.setattr(log_module, "LOG_STREAM_BYTES_MAX", log.size_bytes + 1)

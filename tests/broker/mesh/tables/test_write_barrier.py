@@ -2,11 +2,7 @@
 
 from types import SimpleNamespace
 
-import pytest
-
 from flockmq_broker.mesh.tables.write_barrier import HELD_BYTES_MAX, WriteBarrier
-
-pytestmark = pytest.mark.interpreted
 
 
 def test_barrier_fills_with_messages_until_a_write_ends():

@@ -25,6 +25,7 @@ from flockmq_broker.mesh.wire.bundle import (
 from flockmq_broker.mesh.wire.control import Digest, Hello, decode_control, encode_control
 from flockmq_broker.mesh.wire.fragments import FRAGMENTS_MAX, FragmentAssembler, split_record
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, InvalidFrameError
+from flockmq_broker.mesh.wire.releases import RELEASE
 from tests.broker.mesh.hostile_neighbour import HostileNeighbour
 from tests.broker.mesh.strategies import headers, ids
 
@@ -227,7 +228,7 @@ def mesh_after(*frames):
     """Return a mesh that has received these frames from its neighbour b."""
     mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000)
     mesh.link_up("b", 0)
-    hello = encode_control(Hello(1, "b", 1, 0, 1, True))
+    hello = encode_control(Hello(1, "b", 1, 0, 1, True, release=RELEASE))
     mesh.receive("b", frame.encode_frame([hello]), 0)
     for data in frames:
         mesh.receive("b", data, 0)

@@ -271,7 +271,7 @@ def test_datagrams_match_the_documented_format():
     secret = bytes.fromhex(golden["secret"])
     record = bytes.fromhex(json.loads((DIRECTORY / "timed.json").read_text())["frame"])[5:]
     for name, key, number, plain in (
-        ("wish", secret[36:], 1, struct.pack(">QBQQ", 123_456_789, 0, hash_of("a/b"), 0)),
+        ("wish", secret[36:], 1, struct.pack(">QBQ", 123_456_789, 0, hash_of("a/b"))),
         ("answer", secret[4:36], 1, b""),
         ("value", secret[4:36], 2, record),
     ):

@@ -30,8 +30,6 @@ from flockmq_broker.storage.store.state_store import Store
 from tests.broker.node.fleet import Listener, established
 from tests.broker.optional.bridge.brokers import Cable
 
-pytestmark = pytest.mark.interpreted
-
 HOUR_S = 3_600
 WEEK_S = 7 * 24 * HOUR_S
 TOPIC = "flock/v1/home/sensor/barn/air"

@@ -392,7 +392,6 @@ def test_packet_size_adapts_to_the_hubs_limit(limit):
 
 @pytest.mark.slow
 def test_last_release_sends_and_gets_frames_in_parts():
-    """Only for 0.15.0: it sends parts only if an offer says that they are joined."""
     try:
         old = release(LAST).broker("optional.bridge.hubs.session")
     except ValueError:

@@ -22,7 +22,6 @@ pytestmark = pytest.mark.virtual_time
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_gap_does_not_copy_every_backlog_twice(site, monkeypatch):
     await site.boot("ab")
     for number in range(20):
@@ -43,7 +42,6 @@ async def test_gap_does_not_copy_every_backlog_twice(site, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_migration_whose_announcement_is_late_loses_nothing(site, monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.tables.log.LOG_BUNDLES_MAX", 10)
     await site.boot("ab")
@@ -66,7 +64,6 @@ async def test_migration_whose_announcement_is_late_loses_nothing(site, monkeypa
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_absorbed_session_keeps_what_it_collects_in_a_later_split(site, monkeypatch):
     """An abandoned connection keeps the absorbed session, which is the only one to get these messages."""
     monkeypatch.setattr("flockmq_broker.mesh.tables.log.LOG_BUNDLES_MAX", 10)
@@ -86,7 +83,6 @@ async def test_absorbed_session_keeps_what_it_collects_in_a_later_split(site, mo
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_repair_is_made_when_the_replica_holder_is_linked_again(site, monkeypatch):
     """The owner has a gap, and its first attempt to read the replica fails."""
     monkeypatch.setattr("flockmq_broker.mesh.tables.log.LOG_BUNDLES_MAX", 10)
@@ -112,7 +108,6 @@ async def test_repair_is_made_when_the_replica_holder_is_linked_again(site, monk
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     "meanwhile", ["nothing", "subscribes", "comes and goes", "holder is cut off"]
 )
@@ -144,7 +139,6 @@ async def test_replica_is_not_overwritten_before_it_has_filled_the_owners_gap(
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_hole_that_is_given_up_is_reported_and_stays_a_gap_of_the_session(site, monkeypatch):
     """A later merge may still bring these messages, so the history must not count them as collected."""
     monkeypatch.setattr("flockmq_broker.mesh.tables.log.LOG_BUNDLES_MAX", 10)
@@ -167,7 +161,6 @@ async def test_hole_that_is_given_up_is_reported_and_stays_a_gap_of_the_session(
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize(("sequence", "comes_late"), [(4, True), (2, False)])
 async def test_large_message_with_a_missed_piece_outlasts_a_merge(
     site, monkeypatch, sequence, comes_late

@@ -109,7 +109,6 @@ async def test_options_properties_and_expiry_of_mqtt5_move(site):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_devices_that_deliver_in_different_orders_neither_lose_nor_repeat(site):
     await site.boot("abxy")
@@ -128,7 +127,6 @@ async def test_devices_that_deliver_in_different_orders_neither_lose_nor_repeat(
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_device_that_is_behind_the_session_repeats_nothing(site):
     await site.boot("abx")
@@ -143,7 +141,6 @@ async def test_device_that_is_behind_the_session_repeats_nothing(site):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_older_value_that_only_the_new_device_delivers_does_not_follow_the_newer(site):
     await site.boot("abxyz")
@@ -285,7 +282,6 @@ async def test_session_that_has_expired_is_gone_everywhere(site):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("admitted", "moves"),
     [
@@ -386,7 +382,6 @@ async def test_device_with_a_full_disk_takes_no_session_away(site):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize("step_s", [-86_400, 86_400])
 @pytest.mark.virtual_time
 async def test_clocks_that_jump_change_nothing(site, step_s):
@@ -449,7 +444,6 @@ async def test_status_shows_the_copies_and_what_waits_in_them(site):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize("forgets", "ab")
 @pytest.mark.virtual_time
 async def test_migration_does_not_wait_for_a_stream_that_a_device_has_forgotten(
@@ -468,7 +462,6 @@ async def test_migration_does_not_wait_for_a_stream_that_a_device_has_forgotten(
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_device_that_catches_up_after_its_start_waits_for_the_directory(site):
     await site.boot("abc")
@@ -485,7 +478,6 @@ async def test_device_that_catches_up_after_its_start_waits_for_the_directory(si
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_device_that_is_stopping_takes_no_session(site):
     """It would offer that session to nobody, so the client would find an older one, or none."""
@@ -501,7 +493,6 @@ async def test_device_that_is_stopping_takes_no_session(site):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_restarted_device_waits_for_the_lists_of_devices_two_hops_away(site):
     site.edges = [("a", "b"), ("b", "c"), ("c", "d"), ("d", "e"), ("a", "e")]
@@ -520,7 +511,6 @@ async def test_restarted_device_waits_for_the_lists_of_devices_two_hops_away(sit
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_device_that_has_caught_up_once_refuses_nobody_over_a_later_lag(site):
     await site.boot("ab")

@@ -279,7 +279,6 @@ async def test_two_clients_that_got_one_session_in_a_split_both_go_on(site):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_what_a_device_has_given_up_comes_from_the_copy(site, monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.tables.log.LOG_BUNDLES_MAX", 10)

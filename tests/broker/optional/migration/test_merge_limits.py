@@ -87,7 +87,6 @@ async def test_stale_unsubscribe_does_not_end_a_later_subscription(site):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize(("first", "second"), ["ab", "ba"])
 async def test_session_from_before_a_change_of_role_is_merged(site, first, second):
     def give_role(role):
@@ -137,7 +136,6 @@ async def test_expiry_across_a_split_is_no_loss_if_the_session_has_continued(
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
 async def test_backlog_from_before_an_upgrade_is_merged(site, monkeypatch, release):
     await site.boot("ab")
@@ -195,7 +193,6 @@ async def two_sessions_with_one_backlog(site):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize("other_losses", [0, LOSSES_MAX])
 async def test_what_a_full_log_has_dropped_is_not_taken_for_acknowledged(site, other_losses):
     client = await two_sessions_with_one_backlog(site)
@@ -211,7 +208,6 @@ async def test_what_a_full_log_has_dropped_is_not_taken_for_acknowledged(site, o
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_merge_takes_what_the_continuing_session_has_lost(site):
     client = await two_sessions_with_one_backlog(site)
     await site.publish("b", numbers(0, 5), each_s=0.1)
@@ -223,7 +219,6 @@ async def test_merge_takes_what_the_continuing_session_has_lost(site):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_session_is_not_released_if_the_log_drops_its_messages_during_the_merge(
     site, monkeypatch
 ):
@@ -393,7 +388,6 @@ async def test_renewed_subscription_outlasts_a_move_and_a_stale_unsubscribe(site
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_old_list_that_comes_by_repair_names_no_loss(site):
     """The awaited owner sent the list before it had the session, and its later notices follow."""
     await site.boot("ab")

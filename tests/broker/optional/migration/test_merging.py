@@ -2,15 +2,12 @@
 
 import asyncio
 
-import msgspec
 import pytest
 
 from flockmq_broker.mqtt import packets
-from flockmq_broker.optional.migration.host import MigrationHost
 from flockmq_broker.optional.migration.limits import REPEATS_S
 from flockmq_broker.optional.migration.merging.queued_global_ids import SAVE_S
 from flockmq_broker.optional.migration.transfer.fetch import SessionFetch
-from sim.devices.releases import LAST, release
 from tests.broker.optional.migration.site import numbers
 from tests.broker.optional.migration.stories import second_session, upgraded
 
@@ -388,7 +385,6 @@ async def test_acknowledgement_is_stored_by_the_time_that_a_global_id_would_be(s
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize("expiry_s", [None, 1000], ids=["MQTT 3.1.1", "MQTT 5"])
 async def test_merge_drops_from_the_queue_what_the_client_has_had_on_the_other_side(site, expiry_s):
     await site.boot("ab")
@@ -456,7 +452,6 @@ async def test_message_that_the_source_had_and_that_arrives_during_the_transfer_
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_attempt_that_finds_no_session_does_not_end_the_wait_for_the_merge(site, monkeypatch):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -524,22 +519,3 @@ async def test_resent_qos2_message_is_published_again_if_its_first_device_could_
     assert await watcher.connect("a")
     await asyncio.sleep(1)
     assert watcher.got == [b"x"]
-
-
-@pytest.mark.slow
-@pytest.mark.interpreted
-@pytest.mark.virtual_time
-async def test_last_release_is_told_that_sessions_merge(site, monkeypatch):
-    """Only for 0.15.0: it merges with no device whose notices do not say so."""
-    try:
-        old = release(LAST).broker("optional.migration.wire")
-    except ValueError:
-        pytest.skip("needs the history of the repository")
-    sent, send = [], MigrationHost.send
-    monkeypatch.setattr(MigrationHost, "send", lambda *given: sent.append(given[1]) or send(*given))
-    await site.boot("ab")
-    await site.subscribed("a")
-    await asyncio.sleep(5)
-    notices = [each for each in sent if each.startswith(b"{")]  # the other messages are binary
-    assert notices
-    assert all(msgspec.json.decode(each, type=old.DirectoryNotice).merges for each in notices)

@@ -148,7 +148,6 @@ async def test_session_from_before_the_upgrade_merges_into_one_that_began_meanwh
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_worker_without_the_right_to_read_destroys_no_jobs(site):
     await site.boot("ab")
     barred = await site.subscribed("a", topic_filter="$share/g/t", name="barred")
@@ -176,7 +175,6 @@ async def test_abandoned_session_makes_room_for_the_filters_of_one_that_arrives(
     assert site.holders("abandoned") == []
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize("window", [1, 4])
 async def test_worker_at_qos_2_gets_its_next_job_as_soon_as_its_window_has_room(site, window):
     await site.boot("a")
@@ -211,7 +209,6 @@ async def moved_without_client(site, will_delay_s, *, is_half_open=False):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize(("delay_s", "is_half_open"), [(20, False), (20, True), (0, True)])
 async def test_will_stays_due_if_the_session_moves_after_its_client_was_refused(
     site, delay_s, is_half_open
@@ -223,7 +220,6 @@ async def test_will_stays_due_if_the_session_moves_after_its_client_was_refused(
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("device", "restarts"), [("a", False), ("b", False), ("c", False), ("b", True)]
 )
@@ -238,7 +234,6 @@ async def test_refused_client_that_returns_to_any_device_cancels_its_will(site, 
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_will_stays_due_if_its_device_first_hears_of_the_moved_sessions_replica(site):
     site.edges = [("a", "c"), ("b", "c")]
     await site.boot("abc", wait_s=4)
@@ -260,7 +255,6 @@ async def test_will_stays_due_if_its_device_first_hears_of_the_moved_sessions_re
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_unclaimed_session_that_has_moved_without_its_client_is_absorbed(site):
     await site.boot("abc")
     client = site.client()

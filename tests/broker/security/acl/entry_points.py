@@ -13,6 +13,7 @@ from flockmq.features.inference_server.errors import InferenceErrorCode, Inferen
 from flockmq.features.inference_server.http_routes import InferenceRoutes
 from flockmq.features.learning.page import LabelRoutes
 from flockmq_agent.core.config.device_config import HttpConfig
+from flockmq_agent.world.reducer import World
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.reason_codes import NOT_AUTHORIZED
 from flockmq_broker.security.acl.rights import ClientKind, Right
@@ -94,7 +95,7 @@ class Doors:
             for host in ("127.0.0.1", "0.0.0.0")[: 1 + self.secured]:
                 journal = SimpleNamespace(add=lambda *_: None)
                 parts = (
-                    PageRequests(self.node, None, None, journal, {}).add_to,
+                    PageRequests(self.node, World("home", "a"), None, None, journal, {}).add_to,
                     LabelRoutes(context).routes,
                     InferenceRoutes(NoModels()).add_to,
                 )

@@ -168,7 +168,6 @@ def test_pings_keep_a_connection_alive() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_stopped_broker_leaves_no_timers() -> None:
     async with running() as node:
         async with client(node, "member", clean=False) as one:

@@ -37,6 +37,8 @@ async def subscriber(node: FakeNode, *arguments: str):
     finally:
         process.kill()
         await process.wait()
+    if "-c" not in arguments:  # or the next subscriber would count this one's subscription
+        await node.until(lambda: node.broker.statistics().subscriptions <= before)
 
 
 @pytest.mark.slow

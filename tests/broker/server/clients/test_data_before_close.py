@@ -184,7 +184,6 @@ async def test_lost_client_that_waits_can_be_disconnected(tmp_path, slices, reas
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize("transport", TRANSPORTS)
 async def test_client_is_released_if_its_last_words_cannot_be_handled(
     tmp_path, slices, monkeypatch, transport

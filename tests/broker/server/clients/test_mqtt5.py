@@ -208,7 +208,6 @@ async def test_message_over_the_clients_maximum_packet_size_is_dropped_for_it_al
         assert node.broker.statistics().counters.too_long_for_client == 1
 
 
-@pytest.mark.interpreted
 async def test_message_that_waited_has_less_time_left_or_is_gone(monkeypatch):
     clock = [1_000_000]
     monkeypatch.setattr(queued_message, "now_ms", lambda: clock[0])
@@ -334,7 +333,6 @@ async def test_will_of_a_slow_client_follows_the_message_that_was_too_much():
         assert got == [*sent, b"will"]
 
 
-@pytest.mark.interpreted
 async def test_qos_0_message_expires_while_the_client_does_not_read(monkeypatch):
     clock = [1_000_000]
     monkeypatch.setattr(queued_message, "now_ms", lambda: clock[0])
@@ -355,7 +353,6 @@ async def test_qos_0_message_expires_while_the_client_does_not_read(monkeypatch)
         assert [payload for _, _, payload in await old.messages()] == [b"10", b"60"]
 
 
-@pytest.mark.interpreted
 async def test_shared_message_that_waited_has_less_time_left(monkeypatch):
     clock = [1_000_000]
     monkeypatch.setattr(queued_message, "now_ms", lambda: clock[0])

@@ -32,7 +32,6 @@ async def publish_and_die(node):
 
 
 @pytest.mark.slow_cases
-@pytest.mark.interpreted
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, loop_factory()])
 @pytest.mark.parametrize("is_tls", [False, True])
 def test_last_frames_on_a_dialled_link_arrive(new_loop, is_tls, tmp_path):

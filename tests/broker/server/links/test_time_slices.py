@@ -10,7 +10,6 @@ from tests.support.waiting import until
 
 
 @pytest.mark.slow_cases
-@pytest.mark.interpreted
 @pytest.mark.parametrize("steady_kbit_s", [None, 2_000])
 async def test_frames_that_wait_for_a_later_turn_arrive_in_order(
     tmp_path, monkeypatch, steady_kbit_s

@@ -79,7 +79,6 @@ async def test_many_small_reads_or_a_large_one_start_a_slice() -> None:
         assert slices.is_over_for(2)
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("wall_ms", "cpu_ms", "is_over"),
     [

@@ -105,7 +105,6 @@ async def test_five_devices_find_each_other_by_mdns_and_no_other_site(tmp_path):
 
 @pytest.mark.slow
 @needs_multicast
-@pytest.mark.interpreted
 async def test_wireless_device_finds_an_uplink_and_a_spare_and_nobody_dials_it(
     tmp_path, monkeypatch
 ):

@@ -106,7 +106,6 @@ async def test_caller_that_needs_no_reason_waits_only_until_the_deadline():
     patient.cancel()
 
 
-@pytest.mark.interpreted
 async def test_incomplete_body_is_dropped_even_if_no_other_comes(monkeypatch):
     for module in (multipart, calls_module):
         monkeypatch.setattr(module, "JOINING_S_MAX", 0.2, raising=False)

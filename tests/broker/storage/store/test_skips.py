@@ -33,7 +33,6 @@ def turn(meshes, stores, now_ns):
 
 
 @pytest.mark.slow_cases
-@pytest.mark.interpreted
 @pytest.mark.parametrize("name", ["origin", "relay"])
 def test_superseded_counts_displace_no_stored_order(tmp_path, monkeypatch, name):
     monkeypatch.setattr(log, "OBSOLETE_BUNDLES_MAX", 2)

@@ -32,7 +32,6 @@ async def test_sync_covers_the_turn_that_is_due(tmp_path):
     await commits.close()
 
 
-@pytest.mark.interpreted
 async def test_sync_during_a_stream_covers_turns_that_end_while_it_waits(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_broker.storage.store.commits.SYNC_INTERVAL_S", 3600.0)
     store = Store(tmp_path)

@@ -56,7 +56,7 @@ def play(monkeypatch):
             return int(loop.time() - zero_s)
 
         def camera():
-            return {"http": {"is_page_open": now_s() in browser}, "clients": 2}
+            return {"http": {"is_page_open": now_s() in browser}, "clients": 3}
 
         async def tell(_):
             seen.began_s = now_s()
@@ -65,7 +65,7 @@ def play(monkeypatch):
 
         async def with_fleet(_, work, *, shares):
             demo.referees.append(Mock(violations=[], checked=1))
-            robot = {DEVICES[-1]: lambda: {"clients": 1 + (now_s() in client)}}
+            robot = {DEVICES[-1]: lambda: {"clients": 2 + (now_s() in client)}}
             await work(fleet_with({DEVICES[0]: camera} | robot), Mock(), Mock())
 
         story = AsyncMock(open=tell, go_on=asyncio.Event().wait)

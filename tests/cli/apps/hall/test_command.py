@@ -22,7 +22,7 @@ import sys
 from flockmq.cli.apps.hall import command, fleet
 
 shipped = fleet.device_toml
-fleet.device_toml = lambda *arguments: shipped(*arguments).replace("watched =", "# watched =")
+fleet.device_toml = lambda *arguments: shipped(*arguments).replace("watched =", "watched = false #")
 options = command.HallOptions(headless=True, json_output=True, calm=True, port=int(sys.argv[1]))
 sys.exit(command.demo(options))
 """

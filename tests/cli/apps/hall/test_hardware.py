@@ -27,7 +27,8 @@ async def test_drive_obeys_numbers_and_stops_when_its_device_is_gone():
                 await node.publish(speed_topic("robot-1"), payload)
             await until(lambda: robot.command_mps == 0.75, "the second command")
             async with node.messages("flock/v1/hall/sensor/robot-1/pose") as poses:
-                assert (await anext(poses)).json() == {"x_m": 2, "y_m": 5, "heading_rad": 0}
+                pose = (await anext(poses)).json()
+            assert pose == {"x_m": 2, "y_m": 5, "heading_rad": 0, "battery": 80}
             assert robot.command_mps == 0.75
         await until(lambda: robot.command_mps == 0, "the stop")
     finally:

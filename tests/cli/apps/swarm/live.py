@@ -55,9 +55,9 @@ def own_swarm(folder, *options):
 
 
 def rover_without_model(parent):
-    """Return the configuration of a rover `r1` whose swarm folder configures nothing."""
+    """Return the configuration of a rover `r1` whose model `drive` has no version yet."""
     (folder := parent / "empty-swarm").mkdir()
-    (folder / "rover.toml").touch()
+    (folder / "rover.toml").write_text('[model]\nname = "drive"\ninputs.tasks = "set/tasks/size"\n')
     return {"device": "r1", "swarm": str(folder)}
 
 

@@ -1,12 +1,10 @@
-"""The agent of deploy/swarm, at a device with any name and site, and with slow or failing hardware."""
+"""Both kinds of agent with slow or failing hardware: that of deploy/swarm, and the last release's, with `Control`."""
 
 import asyncio
 import contextlib
-import json
 import os
 import pty
 import re
-import runpy
 import shutil
 import signal
 import subprocess
@@ -16,14 +14,16 @@ import time
 
 import pytest
 
-from flockmq.testing import LocalFleet
-from rover_control import STOP_TOPIC
+from flockmq.testing import LocalFleet, until
+from flockmq_agent.core.parts.events import StopEvent
+from flockmq_agent.fleet.stop_signal.part import StopSignalPart
 from sim.devices.releases import COMMITS, LAST
+from tests.agent.fleet.stop_signal.robots import STOP, order
 from tests.cli.apps.swarm.live import RunningAgent, rover_without_model
 from tests.project.docs.pages import append, edit
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
-from tests.support.program import flockmq, run_cli, running, started
+from tests.support.program import flockmq, poll_until, run_cli, running, started
 from tests.support.waiting import DEADLINE_S
 
 slow = pytest.mark.slow
@@ -46,7 +46,7 @@ def test_agent_asks_for_name_and_site_and_prints_refusals(tmp_path, monkeypatch)
 
 
 def test_importing_the_agent_does_not_start_it():
-    command = [sys.executable, "-B", "-c", "from agent import step"]
+    command = [sys.executable, "-B", "-c", "from agent import Driver"]
     subprocess.run(command, cwd=ROOT / "deploy/swarm", check=True, timeout=DEADLINE_S)
 
 
@@ -72,16 +72,33 @@ class Rover:
     def visible_rocks(self): return call("visible_rocks") or {}
 """
 SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP]
+REFUSAL = b'{"topic": "a", "reason": "b", "remedy": "c"}'
 DEFAULT_SIGNALS = "env", "--default-signal"
 """Starts an agent that inherits no ignored signal from the test."""
 
 
+with_control = pytest.mark.parametrize("kind", ["Control"])
+
+
+@pytest.fixture(params=["Agent", "Control"])
+def kind(request):
+    return request.param
+
+
+def file_of_release(path):
+    return subprocess.check_output(["git", "show", f"{COMMITS[LAST]}:{path}"], cwd=ROOT)
+
+
 @pytest.fixture
-def folder(tmp_path):
+def folder(tmp_path, kind):
     """The template with a rover on a stand, and an agent that does not stop for lack of results."""
     folder = shutil.copytree(ROOT / "deploy/swarm", tmp_path / "swarm")
     (folder / "hardware.py").write_text(HARDWARE)
-    edit(folder / "agent.py", "RESULT_S = 1.5", "RESULT_S = 3600")
+    if kind == "Control":
+        (folder / "agent.py").write_bytes(file_of_release("deploy/swarm/agent.py"))
+        edit(folder / "agent.py", "RESULT_S = 1.5", "RESULT_S = 3600")
+    else:
+        edit(folder / "agent.py", "    step_s =", "    timeout_s = 3600\n    step_s =")
     return folder
 
 
@@ -96,15 +113,17 @@ async def fleet(tmp_path):
 async def driving(folder, fleet, launcher=DEFAULT_SIGNALS, **options):
     async with RunningAgent(folder, fleet.device("r1"), launcher=launcher, **options) as agent:
         await agent.drive_until(1, "drive(1) ends")
+        # A joystick drives before the first read has ended, but the model would not.
+        await until(lambda: "visible_rocks() ends" in agent.output, "a read", timeout=DEADLINE_S)
         yield agent
 
 
 def restore_timeout(folder):
-    edit(folder / "agent.py", "RESULT_S = 3600", "RESULT_S = 1.5")
+    edit(folder / "agent.py", " = 3600", " = 1.5")
 
 
 def set_constant(folder, assignment):
-    append(folder / "hardware.py", f"import rover_control\nrover_control.{assignment}")
+    append(folder / "hardware.py", f"import rover_control\nrover_control.supervisor.{assignment}")
 
 
 async def hold(agent, folder, method):
@@ -131,12 +150,12 @@ async def until_agent_is(state, device, agent):
 @slow
 async def test_only_the_newest_result_follows_a_slow_command(folder, fleet):
     async with driving(folder, fleet) as agent:
-        await hold(agent, folder, "pose")
         await hold(agent, folder, "drive")
         for speed in range(2, 10):
             await agent.give(speed)
-        await fleet.device("r1").node.publish("local/flockmq/refused", b"{}")
+        await fleet.device("r1").node.publish("local/flockmq/refused", REFUSAL)
         await agent.read("refused:")
+        await agent.read("pose() ends")
         (folder / "hold-drive").unlink()
         await agent.read("drive(9) ends")
         assert commands_of(agent)[-2:] == ["drive(1)", "drive(9)"]
@@ -158,6 +177,84 @@ async def test_rover_stops_without_its_device(folder, fleet):
         await agent.read("stop() ends")
         await agent.read("waiting for the device")
         assert commands_of(agent)[-1] == "stop()"
+
+
+STICK = """
+def stick(_):
+    call("stick")
+    return json.loads(open("stick.json").read())
+
+import json
+Rover.stick = stick
+"""
+STEER = """
+async def steer(control):
+    control.steer(await control.read(control.rover.stick))
+
+async def report_rocks"""
+
+
+def move_stick(folder, value):
+    (folder / "stick.new").write_text(value)
+    (folder / "stick.new").replace(folder / "stick.json")
+
+
+@pytest.fixture
+def joystick(folder, kind):
+    move_stick(folder, "1")
+    append(folder / "hardware.py", STICK)
+    if kind == "Control":
+        edit(folder / "agent.py", "async def report_rocks", STEER)
+        edit(folder / "agent.py", "repeat(step,", "repeat(steer, control), repeat(step,")
+
+
+@slow
+async def test_joystick_overrules_the_model_until_it_hands_over(folder, fleet, joystick):
+    async with driving(folder, fleet) as agent:
+        await hold(agent, folder, "visible_rocks")
+        await hold(agent, folder, "pose")
+        move_stick(folder, "2")
+        await agent.drive_until(9, "drive(2) ends")
+        assert "drive(9)" not in commands_of(agent)
+        move_stick(folder, "null")
+        await agent.drive_until(9, "drive(9) ends")
+
+
+@slow
+async def test_model_waits_for_a_joystick_that_hangs_from_the_start(folder, fleet, joystick):
+    restore_timeout(folder)
+    move_stick(folder, "null")
+    (folder / "hold-stick").touch()
+    async with RunningAgent(folder, fleet.device("r1")) as agent:
+        await agent.drive_until(1, "a sensor read is hanging")
+        assert set(commands_of(agent)) == {"stop()"}
+        (folder / "hold-stick").unlink()
+        await agent.drive_until(1, "drive(1) ends")
+
+
+@slow
+async def test_operator_stops_the_joystick_too_and_gets_an_answer(folder, fleet, joystick):
+    device = fleet.device("r1")
+    async with driving(folder, fleet) as agent:
+        await until(
+            lambda: "joystick is steering" in str(device.report()["stop_reasons"]), "the report"
+        )
+        await order(device, STOP)
+        await until(
+            lambda: device._parts.require(StopSignalPart)._motors_have_stopped, "the answer"
+        )
+        await agent.read("the rover stops because an operator")
+        assert commands_of(agent)[-1] == "stop()"
+
+
+@slow
+async def test_joystick_does_not_move_a_rover_whose_device_is_frozen(folder, fleet, joystick):
+    async with driving(folder, fleet) as agent:
+        # The device runs in this event loop, which the wait blocks.
+        poll_until(lambda: agent.output, lambda text: "no longer repeats the stop signal" in text)
+        assert commands_of(agent)[-1] == "stop()"
+        await agent.read("no longer repeats the stop signal")
+        await agent.read("drive(1) ends")
 
 
 @slow
@@ -186,35 +283,64 @@ async def test_slow_sensor_does_not_delay_the_pose(folder, fleet):
 
 @slow
 async def test_device_stops_the_rover_at_once_and_also_after_a_restart_of_the_agent(folder, fleet):
-    async def give_reasons(reasons):
-        await fleet.device("r1").node.publish(STOP_TOPIC, reasons, retained=True)
+    def give_reason(reason):
+        fleet.device("r1")._parts.emit(StopEvent("model", reason))
 
     async with driving(folder, fleet) as agent:
-        await give_reasons(b'{"model": "it is dark"}')
+        give_reason("it is dark")
         await agent.read("the rover stops because it is dark")
         assert commands_of(agent)[-1] == "stop()"
     async with RunningAgent(folder, fleet.device("r1")) as agent:
         for _ in range(2):
             await agent.drive_until(2, "pose() ends")
         assert set(commands_of(agent)) == {"stop()"}
-        await give_reasons(b"{}")
+        give_reason("")
         await agent.drive_until(3, "drive(3) ends")
 
 
 @slow
+@with_control
 @pytest.mark.parametrize("keeps_its_copy", [False, True])
 async def test_agent_of_the_last_release_drives_with_its_own_copy_or_else_the_supplied_one(
     folder, fleet, keeps_its_copy
 ):
-    for name, path in ("agent.py", "deploy/swarm"), ("rover_control.py", "agent"):
-        command = ["git", "show", f"{COMMITS[LAST]}:{path}/{name}"]
-        (folder / name).write_bytes(subprocess.check_output(command, cwd=ROOT))
-    if not keeps_its_copy:
-        (folder / "rover_control.py").unlink()
+    restore_timeout(folder)
+    if keeps_its_copy:
+        (folder / "rover_control.py").write_bytes(file_of_release("agent/rover_control.py"))
     append(folder / "hardware.py", "import rover_control\nprint(rover_control.__file__)")
     async with driving(folder, fleet) as agent:
         await agent.read("results are no longer arriving")
         assert (f"{folder}/rover_control.py" in agent.output) == keeps_its_copy
+
+
+DRIVE = 'control.drive(json.loads(message.payload)["outputs"]["speed"][0][0])'
+GRIPPERS = {
+    "awaited after": f"{DRIVE}; await control.read(control.rover.collect)",
+    "awaited before": f"await control.read(control.rover.collect); {DRIVE}",
+    "blocking": f"{DRIVE}; control.rover.collect()",
+}
+
+
+@slow
+@pytest.mark.parametrize(
+    ("kind", "gripper"), [("Agent", ""), *(("Control", way) for way in GRIPPERS)]
+)
+async def test_agent_skips_the_results_that_arrive_while_it_waits(folder, fleet, kind, gripper):
+    if kind == "Agent":
+        edit(folder / "agent.py", '["speed"])', '["speed"]); self.rover.collect()')
+    else:
+        edit(folder / "agent.py", DRIVE, GRIPPERS[gripper])
+    append(folder / "hardware.py", 'Rover.collect = lambda _: call("collect")')
+    async with driving(folder, fleet) as agent:
+        await hold(agent, folder, "collect")
+        for speed in range(2, 30):
+            await agent.give(speed)
+        if gripper != "blocking":  # by then, the agent has received the results
+            for _ in range(2):
+                await agent.read("pose() ends")
+        (folder / "hold-collect").unlink()
+        await agent.drive_until(29, "drive(29) ends")
+        assert not {f"drive({speed})" for speed in range(3, 20)} & set(commands_of(agent))
 
 
 @slow
@@ -241,16 +367,23 @@ async def test_signal_stops_the_rover_quietly_while_a_read_hangs(folder, fleet, 
         assert "Traceback" not in agent.output
 
 
+ANNOUNCE_EXIT = """
+from rover_control.motors import Motors
+wake = Motors.wake
+Motors.wake = lambda motors: call("exit") or wake(motors)
+"""
+
+
 @slow
 async def test_signals_wait_for_the_running_command_and_drop_the_next(folder, fleet):
     set_constant(folder, "END_S = 3600")
+    append(folder / "hardware.py", ANNOUNCE_EXIT)
     async with driving(folder, fleet) as agent:
         await hold(agent, folder, "drive")
         await agent.give(2)
         for number in SIGNALS:
             agent.process.send_signal(number)
-        for _ in range(2):  # by then, the signals have been handled
-            await agent.read("pose() ends")
+        await agent.read("exit() ends")
         (folder / "hold-stop").touch()
         (folder / "hold-drive").unlink()
         await agent.read("stop is held")
@@ -295,13 +428,16 @@ async def test_rover_stops_although_its_terminal_is_closed(folder, fleet, cause)
 
 
 @slow
-async def test_rover_stops_although_its_output_is_blocked(folder, fleet):
+async def test_rover_stops_although_its_output_is_blocked(folder, fleet, kind):
     restore_timeout(folder)
     terminal, stdout = pty.openpty()
     async with driving(folder, fleet, stdout=stdout) as agent:
         termios.tcflow(stdout, termios.TCOOFF)  # as with Ctrl-S
-        await fleet.device("r1").node.publish("local/flockmq/refused", b"{}")
-        await agent.drive_until(1, "stop() ends")
+        await fleet.device("r1").node.publish("local/flockmq/refused", REFUSAL)
+        if kind == "Control":  # the refusal blocks its event loop, so even new results do not count
+            await agent.drive_until(1, "stop() ends")
+        else:
+            await agent.read("stop() ends")
     os.close(stdout)
     os.close(terminal)
 
@@ -346,57 +482,30 @@ async def test_failed_stop_is_shown(folder, fleet):
         assert "stop is unplugged" in agent.output
 
 
-NUMPY_HARDWARE = """
-import numpy as np
-Rover.pose = lambda _: {"x_m": np.float32(0.5), "y_m": np.int64(2), "wheels": np.ones(2, "float32")}
-Rover.visible_rocks = lambda _: {np.int64(7): np.array([9, 1], "float32"), "b": (np.float16(3), np.array(4))}
+NAMED_HARDWARE = """
+class Rover:
+    def __init__(self, name): raise SystemExit(__name__)
 """
-
-
-class UnacknowledgingClient:
-    """A client whose device has a full disk, and so acknowledges nothing."""
-
-    def __init__(self):
-        self.sent = []
-
-    async def publish(self, topic, payload=None, qos=0):
-        assert qos == 0, "this would wait for the disk"
-        self.sent.append((topic, payload and json.loads(payload)))
-
-
-async def test_step_takes_numpys_types_and_waits_for_no_disk(folder, monkeypatch):
-    append(folder / "hardware.py", NUMPY_HARDWARE)
-    monkeypatch.syspath_prepend(folder)
-    agent = runpy.run_path(str(folder / "agent.py"))
-    del sys.modules["hardware"]
-    mqtt = UnacknowledgingClient()
-    control = agent["Control"](agent["Rover"]("r1"), 3600)
-    await agent["step"](mqtt, control, "readings")
-    await agent["report_rocks"](mqtt, control)
-    sent = dict(mqtt.sent)
-    assert sent["readings/pose"] == {"x_m": 0.5, "y_m": 2, "wheels": [1, 1]}
-    rocks = [sent[f"local/flockmq/obstacle/{name}/report"] for name in "7b"]
-    assert [(rock["x_m"], rock["y_m"]) for rock in rocks] == [(9, 1), (3, 4)]
-    assert [value["id"] for topic, value in mqtt.sent if "sightings" in topic] == ["7", "b"]
 
 
 @pytest.mark.slow_cases
 @pytest.mark.parametrize(
     ("pretend", "real_file", "last_line"),
     [
-        ("", "class Rover: pass", "real_hardware"),
-        ("0", "class Rover: pass", "real_hardware"),
+        ("", NAMED_HARDWARE, "real_hardware"),
+        ("0", NAMED_HARDWARE, "real_hardware"),
         ("", None, "hardware"),
         ("1", "import no_such_driver", "hardware"),
         ("", "import no_such_driver", "ModuleNotFoundError: No module named 'no_such_driver'"),
         ("", "raise OSError('no pins')", "OSError: no pins"),
-        ("", "", "ImportError: cannot import name 'Rover' from 'real_hardware'"),
+        ("", "", ("ImportError: cannot import name 'Rover'", "real_hardware.py needs a class")),
     ],
 )
 def test_board_uses_the_real_file_and_never_falls_back(folder, pretend, real_file, last_line):
+    (folder / "hardware.py").write_text(NAMED_HARDWARE)
     if real_file is not None:
         (folder / "real_hardware.py").write_text(real_file)
-    command = [sys.executable, "-B", "-c", "import agent; print(agent.Rover.__module__)"]
+    command = [sys.executable, "-B", "agent.py"]
     env = os.environ | {"FLOCKMQ_PRETEND": pretend}
     done = subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, check=False)
     assert (done.stdout + done.stderr).splitlines()[-1].startswith(last_line)

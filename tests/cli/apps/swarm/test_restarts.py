@@ -41,3 +41,28 @@ async def test_many_edits_in_a_row_raise_no_alarm(tmp_path):
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
+
+
+async def test_restart_is_announced_in_full_before_and_after_the_agents_stop(tmp_path, monkeypatch):
+    async def announce(_rover):
+        for _ in range(20):  # a cancelled client would print a traceback
+            await asyncio.sleep(0)
+        events.append("announced")
+
+    async def keep_running(_rover):
+        events.append("started")
+        try:
+            await asyncio.Future()
+        finally:
+            events.append("stopped")
+
+    agents, events = Agents(tmp_path / "agent.py", tmp_path, {"r1": None}, print, print), []
+    monkeypatch.setattr(agents, "_announce_restart", announce)
+    monkeypatch.setattr(agents, "_keep_running", keep_running)
+    running = asyncio.create_task(agents.run())
+    await until(lambda: events, "the start")
+    agents.restart()
+    await until(lambda: events.count("started") == 2, "the restart")
+    running.cancel()
+    await asyncio.gather(running, return_exceptions=True)
+    assert events[:5] == ["started", "announced", "stopped", "announced", "started"]

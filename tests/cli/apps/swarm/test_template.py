@@ -62,3 +62,11 @@ def test_refusal_changes_nothing(tmp_path, arguments, reason):
     (tmp_path / "cases.toml").write_text("mine")
     assert_one_line(run_cli("swarm", "new", *arguments, cwd=tmp_path), reason)
     assert [file.read_text() for file in tmp_path.iterdir()] == ["mine"]
+
+
+def test_one_line_of_compose_switches_both_to_real_motors_and_to_a_manual_go():
+    text = (ROOT / "deploy/swarm/docker-compose.yml").read_text()
+    real = text.replace('FLOCKMQ_PRETEND: "1"', 'FLOCKMQ_PRETEND: "0"', 1)
+    services = yaml.safe_load(real)["services"]
+    for name in "agent-1", "relay", "r1":
+        assert services[name]["environment"]["FLOCKMQ_PRETEND"] == "0"

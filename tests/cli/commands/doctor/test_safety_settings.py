@@ -1,11 +1,15 @@
 """`flockmq doctor` recommends the guards that a device lacks, and only those."""
 
+import tomllib
+
 import pytest
 from msgspec.structs import replace
 
 from flockmq.cli.apps.hall.fleet import FILES
 from flockmq.cli.commands.doctor.device_toml import check_device_toml
 from flockmq.cli.commands.doctor.safety_settings import check_safety_settings
+from flockmq.testing import LocalFleet
+from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from sim.loop.robot_file import FILE
 from tests.support.program import device_toml
@@ -14,6 +18,7 @@ BODY = 'body = { kind = "robot" }'
 WATCHED = "watched = { range_m = 4 }"
 NEAREST = "{ nearest = 4, view_deg = 180 }"
 SOLID = "solid = [[[0, 0], [1, 0], [1, 1]]]"
+CANS = '{ nearest = 4, kinds = ["can"] }'
 SAFE = 'safe = "low"'
 GUARDED = f"""
 [floor]
@@ -47,7 +52,27 @@ fallback = 0.2
         ({WATCHED: "", f"inputs.near = {NEAREST}": 'features = "mine:make"'}, ["nobody sees"]),
         ({WATCHED: "watched = false"}, []),
         ({WATCHED: "", NEAREST: '"floor/map/zones.press.person"'}, []),
-        ({NEAREST: "[{ nearest = 4, range_m = 6 }]"}, ["inputs.near has no sector"]),
+        ({NEAREST: "[{ nearest = 4, range_m = 6 }]"}, ["could fill the rows of inputs.near"]),
+        (
+            {NEAREST: "{ nearest = 4 }", GUARDED[GUARDED.index("[[command]]") :]: ""},
+            ["inputs.near has no sector"],
+        ),
+        ({NEAREST: '{ nearest = 4, kinds = ["can"], skip_taken = true }'}, []),
+        ({NEAREST: '{ nearest = 4, kinds = ["can"], of = ["x", "y", "mine"] }'}, []),
+        ({NEAREST: '{ nearest = 4, of = ["x", "y", "taken"] }'}, ["could fill the rows"]),
+        (
+            {NEAREST: '{ nearest = 4, kinds = ["person"], skip_taken = true }'},
+            ["could fill the rows"],
+        ),
+        ({NEAREST: CANS, BODY: f'{BODY}\nremember = ["Can"]'}, ["could fill the rows"]),
+        (
+            {
+                NEAREST: CANS,
+                BODY: f'{BODY}\nremember = ["Can"]',
+                GUARDED[GUARDED.index("[[command]]") :]: "",
+            },
+            [],
+        ),
         ({"180": "360"}, []),
         ({BODY: ""}, ["no body"]),
         ({BODY: "", "180": '180, kinds = ["Person"]'}, []),
@@ -78,6 +103,13 @@ def test_doctor_shows_the_line_without_which_the_device_does_not_start(tmp_path)
     assert ['safe = "zero"' in each.advice for each in findings if each.state == "missing"] == [
         True
     ]
+
+
+async def test_robot_does_not_start_while_people_behind_it_could_hide_the_one_ahead():
+    config = tomllib.loads(GUARDED.replace(NEAREST, "{ nearest = 4 }")) | {"device": "r1"}
+    async with LocalFleet() as fleet:
+        with pytest.raises(ConfigError, match="add view_deg = 180 beside nearest"):
+            await fleet.add_device(config)
 
 
 @pytest.mark.slow

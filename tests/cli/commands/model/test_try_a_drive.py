@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from flockmq.cli.commands.messages.recording import HEADER
+from flockmq.cli.commands.model.recording_start import PAUSE_MS
 from flockmq.cli.output.message_line import MessageLine
 from flockmq_agent.contract.local_topics import AGENTS_TOPIC, STATUS_TOPIC, STOP_TOPIC
 from flockmq_agent.contract.recording import NEWEST_TOPIC, PICTURE_TOPIC
@@ -40,12 +41,20 @@ class Drive(Workbench):
     def count(self, topic):
         return sum(line.get("topic") == topic for line in self.lines())
 
+    def start_has_ended(self, pi):
+        """Until a pause, newly retained topics extend the recording's start, in which no model runs."""
+        pi.device.node.publish_nowait("local/filler", b"")
+        lines = self.lines()[1:]
+        first_ms = {line["topic"]: line["at_ms"] for line in lines[::-1] if line["retained"]}
+        return lines[-1]["at_ms"] > max(first_ms.values()) + PAUSE_MS
+
     async def record(self, pi, act, *options):
         """Record until `act` has returned. The recorder then ends at its --count."""
         words = "messages", "record", self.folder / "drive", "--port", pi.device.port, "-C", 2000
         recorder = asyncio.create_task(asyncio.to_thread(run_cli, *words, *options))
         await until(lambda: len(self.lines()) > 1 or recorder.done(), "the recording")
         await until(lambda: "#" in options or self.count(NEWEST_TOPIC), "the earlier messages")
+        await until(lambda: self.start_has_ended(pi), "the end of the retained values")
         await act()
         for _ in range(2000):
             pi.device.node.publish_nowait("local/filler", b"")
@@ -198,6 +207,7 @@ async def test_export_leaves_out_the_pictures_without_a_label(drive):
         for steering in (-1, None, "left"):
             pi.send({"steering": steering}, sensor="stick")
             await pi.device.node.publish("local/photo", cv2.imencode(".png", NOISE[0])[1].tobytes())
+        await pi.device.node.publish("local/first-of-its-topic", b"1", retained=True)
 
     async with drive.device(MODEL + ON_TOPIC) as pi:
         await drive.record(pi, act)

@@ -7,17 +7,16 @@ import msgspec
 import numpy as np
 import pytest
 
-from flockmq.cli.commands.messages.recording import HEADER
 from flockmq.cli.commands.model import comparison
 from flockmq.cli.commands.model.comparison import Comparison
 from flockmq.cli.commands.model.recorded_device import ModelRun, ReplayedResult
-from flockmq.cli.output.message_line import MessageLine
 from flockmq.device import Device
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.models.packing.builder import load
-from tests.agent.models.follow import DENSE, OTHER, good
+from tests.agent.models.follow import DENSE, OTHER
 from tests.agent.world.floor_messages import layout, pose, scan, thing
 from tests.agent.world.world_inputs import SITE, WALL_MS
+from tests.cli.commands.model.desk import Desk, at
 from tests.support.paths import ROOT
 from tests.support.program import assert_one_line, run_cli
 from tests.support.waiting import until
@@ -28,39 +27,6 @@ NEAREST = 'inputs.x = { nearest = 2, of = ["x", "y"] }'
 ZONE = "floor/hall/zones.press"
 
 
-class Desk:
-    """A folder with two versions, a device.toml and a recording."""
-
-    def __init__(self, folder):
-        self.folder = folder
-        good(folder, "1", DENSE)
-        good(folder, "2", OTHER)
-
-    def configure(self, inputs, site=SITE):
-        floor = '[floor]\nframe = "hall"\npose = "pose"'
-        text = (
-            f'device = "robot"\nsite = "{site}"\n{floor}\n[model]\nname = "occupancy"\n{inputs}\n'
-        )
-        (self.folder / "device.toml").write_text(text)
-
-    def record(self, *messages):
-        """Write a recording of (milliseconds, topic, payload), with a further True for a retained message."""
-        lines = [
-            msgspec.json.encode(MessageLine(WALL_MS + at_ms, topic, payload, 0, any(retained)))
-            for at_ms, topic, payload, *retained in messages
-        ]
-        (self.folder / "recording").write_bytes(b"\n".join([HEADER, *lines, b""]))
-
-    def run(self, *options):
-        return run_cli("model", "try", "occupancy-1", "recording", *options, cwd=self.folder)
-
-    def runs(self):
-        """Return each run of version 1."""
-        result = self.run("--out", "runs")
-        assert result.code == 0, result.err
-        return [json.loads(line) for line in (self.folder / "runs").read_text().splitlines()]
-
-
 @pytest.fixture
 def desk(tmp_path):
     return Desk(tmp_path)
@@ -68,10 +34,6 @@ def desk(tmp_path):
 
 def reading(at_ms, row):
     return at_ms, READING, json.dumps({"row": row})
-
-
-def at(at_ms, message):
-    return at_ms, message.topic, message.payload.decode()
 
 
 def output_of(model, row):
@@ -131,6 +93,16 @@ def test_robot_among_moving_objects_runs_once_for_each_pose(desk, period_ms):
     desk.record(*messages)
     runs_ms = [round(each["at_s"] * 1e3) for each in desk.runs()]
     assert [each for each in runs_ms if each >= period_ms] == list(times_ms[1:])
+
+
+def test_export_has_the_ids_of_the_rows(desk):
+    desk.configure(NEAREST)
+    own = 0, f"flock/v1/{SITE}/sensor/robot/pose", '{"x_m": 1, "y_m": 0, "heading_rad": 0}'
+    desk.record(at(0, pose(0, 0)), own, at(0, scan(ball := thing(1, 5, 0))))
+    assert desk.runs()[0]["rows"] == {"x": [ball.object, None]}
+    assert run_cli("model", "try", "recording", "--out", "runs.npz", cwd=desk.folder).code == 0
+    with np.load(desk.folder / "runs.npz") as arrays:
+        assert arrays["rows/x"].tolist() == [[ball.object, ""]]
 
 
 def test_version_of_a_swarm_is_found_through_a_device_toml(desk):

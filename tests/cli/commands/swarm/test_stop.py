@@ -11,14 +11,15 @@ import pytest
 from flockmq.cli.apps.swarm.template import create_swarm
 from flockmq.cli.board.update_trial import signs_in
 from flockmq.cli.commands.swarm.stop import Confirmations
-from flockmq.testing import LocalFleet, LocalSwarm
+from flockmq.testing import LocalFleet, LocalSwarm, until
 from flockmq_agent.contract.local_topics import MOTORS_TOPIC, STOP_TOPIC
 from flockmq_agent.core.reports.activity import VARIABLE, read_activity
 from flockmq_agent.fleet.activity.part import ActivityPart
 from tests.agent.fleet.stop_signal.robots import order
 from tests.cli.apps.swarm.live import own_swarm
 from tests.features.hall.commands.robots import curve_settings
-from tests.support.program import run_cli, running
+from tests.support.power import FullDisk
+from tests.support.program import run_cli
 
 POSE = "flock/v1/farm/sensor/{}/pose"
 SPEED = {"topic": "speed", "value": 0.2}
@@ -133,7 +134,7 @@ async def test_stop_without_a_rover_fails():
     assert done.code and "no device of site home runs a swarm folder" in done.err
 
 
-def answers_of(*, is_stop, state="up", **resources):
+def answers_of(*, is_stop, state="up", kind=None, **resources):
     """Return the confirmations after the status and any resources of a device `a`, beside a fixed camera."""
     answers = Confirmations("farm", is_stop=is_stop)
     usage = {"cpu_percent": 1, "rss_mb": 1, "loop_lag_ms": 1, "temperature_c": None, "at_ms": 1}
@@ -145,7 +146,7 @@ def answers_of(*, is_stop, state="up", **resources):
         "by": "a",
     }
     messages = {
-        "farm/status/a": status | {"state": state},
+        "farm/status/a": status | {"state": state} | (kind or {}),
         "farm/status/camera": status,
         "town/status/b": status,
         "farm/resources/camera": usage | {"release": "0.16.0"},
@@ -175,23 +176,18 @@ def answers_of(*, is_stop, state="up", **resources):
             False,
         ),
         (
-            {"is_stop": True, "stop": "on", "release": "0.15.0"},
-            "cannot tell whether the motors",
-            True,
-        ),
-        (
-            {"is_stop": True, "commands": [SPEED], "release": "0.15.0"},
-            "does not stop a [[command]]",
-            True,
-        ),
-        (
-            {"is_stop": False, "stop": "off", "stop_reasons": {"start": "?"}},
-            "is still stopped",
+            {"is_stop": False, "stop": "off", "stop_reasons": {"start": "it is new"}},
+            "it is new; run `flockmq swarm go` again",
             False,
         ),
         ({"is_stop": False, "stop": "unheard"}, "is still stopped", False),
         ({"is_stop": True}, "does not answer", False),
-        ({"is_stop": True, "state": "down"}, "it is down", True),
+        ({"is_stop": True, "state": "down"}, "it is down, and may be a robot", True),
+        ({"is_stop": True, "state": "lost", "kind": {"robot": True}}, "fleet remove a", True),
+        ({"is_stop": True, "state": "lost", "kind": {"robot": False}}, "", True),
+        ({"is_stop": True, "kind": {"robot": False}}, "", True),
+        ({"is_stop": True, "state": "lost", "kind": {"removed": True}}, "", True),
+        ({"is_stop": True, "kind": {"removed": True}, "stop": "off"}, "still be moving", False),
         ({"is_stop": True, "release": "0.13.0"}, "0.13.0 does not support this command", True),
         ({"is_stop": False, "release": "0.13.0"}, "", True),
     ],
@@ -204,7 +200,7 @@ def test_each_device_that_may_be_a_rover_must_confirm(case, why, is_complete):
 
 
 @pytest.mark.slow
-def test_publishing_says_that_it_waits_for_a_stopped_swarm(folder):
+def test_version_is_rolled_out_in_a_stopped_swarm(folder):
     create_swarm(folder / "swarm", "farm", 1)
     with own_swarm(folder / "swarm") as swarm:
         printed = swarm.read("runs version 1 of drive", "--wait-for", "flockmq swarm stop --host")
@@ -212,11 +208,8 @@ def test_publishing_says_that_it_waits_for_a_stopped_swarm(folder):
             shlex.split(line)[1:] for line in printed.splitlines() if "--identity" in line
         )
         assert run_cli(*stop).code == 0
-        with running(*publish, "--health-window", 1, "--within", 120) as publishing:
-            waiting = next(line for line in publishing.stdout if line.startswith("waiting"))
-            assert "the swarm is stopped; run `flockmq swarm go`" in waiting
-            assert run_cli("swarm", "go", *stop[2:]).code == 0
-            assert publishing.stdout.read() == "1 device running it\n"
+        done = run_cli(*publish, "--health-window", 1, "--within", 120)
+        assert (done.code, done.out.splitlines()[-1]) == (0, "1 device running it")
 
 
 @pytest.mark.slow
@@ -261,3 +254,47 @@ async def test_robot_with_a_command_is_stopped_once_its_machine_reports_the_paus
         assert done.code and "not confirmed by r1" in done.err
         await r1.node.publish("agv/state", b'{"paused": true}')
         assert "stopped: r1" in (await operate(r1, "stop")).out
+
+
+@pytest.mark.slow
+async def test_rover_that_was_stopped_alone_is_told_what_lifts_that_stop(folder):
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        await order(r1, "true", device="r1")
+        done = await operate(r1, "go")
+        assert done.code and "swarm go" not in done.out
+        advice = shlex.split(done.out.split("`")[-2])[1:]
+        assert (await asyncio.to_thread(run_cli, *advice, "-p", r1.port)).code == 0
+        assert "resumed: r1" in (await operate(r1, "go")).out
+
+
+@pytest.mark.slow
+async def test_dead_camera_does_not_fail_a_stop(folder):
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        await fleet.add_device({"device": "camera"})
+        await until(lambda: "camera" in r1.world.snapshot().members, "the camera")
+        await fleet.kill("camera")
+        for state in "up", "lost":
+            await until(lambda s=state: r1.world.snapshot().members["camera"].state == s, state)
+            done = await operate(r1, "stop")
+            assert done.code == 0 and "camera" not in done.out
+
+
+@pytest.mark.slow
+async def test_orders_through_a_device_with_a_full_disk_report_what_the_rovers_did(
+    folder, monkeypatch
+):
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        r2 = await fleet.add_device({"device": "r2", "swarm": str(folder)})
+        assert (await operate(r1, "stop")).code == 0
+        FullDisk(monkeypatch, fleet._folder / "r1").room = 0
+        done = await operate(r1, "go")
+        assert "the outcome is unknown" in done.out and "cannot store" in done.out
+        assert (done.code, done.out.splitlines()[-1]) == (0, "resumed: r1, r2")
+        async with aiomqtt.Client("127.0.0.1", r2.port):  # an agent that confirms nothing
+            done = await operate(r1, "stop", within_s=1)
+        assert "r2 has not confirmed" in done.out
+        assert done.code and "the outcome is unknown, and robots may still be moving" in done.err
+        await until(lambda: "operator" in reasons_of(r2), "the stop")

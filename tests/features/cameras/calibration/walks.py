@@ -57,7 +57,7 @@ class Eye:
         self._options = Options(source=0, **options)
         self._scene = Scene(self._options)
 
-    def install(self, state, *, moves):
+    def install(self, state, *, moves, targets):
         pass
 
     def override_options(self, values):

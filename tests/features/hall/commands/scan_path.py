@@ -20,9 +20,12 @@ from bench.warehouse.motor import Motor
 from bench.warehouse.stand_ins import Topics
 from flockmq import Device, Observation, Sighting
 from flockmq.testing.network import Network, _End
+from flockmq_agent.contract.catch_up import CAUGHT_UP
+from flockmq_agent.fleet.settings.publishing import publish_go_unless_stopped
 from flockmq_agent.models.manifest import RolloutPolicy
 from flockmq_agent.models.packages.package import write_package
 from flockmq_agent.models.packing.builder import VersionDescription, pack
+from flockmq_agent.models.publishing.node_access import NodeAccess
 from flockmq_broker.server.clients.connection import Connection
 from tests.agent.models.follow import payload
 from tests.support.waiting import until
@@ -145,6 +148,9 @@ async def _start_row(stack, folder, camera, has_model):
         device = await stack.enter_async_context(Device(config, sensor=sensor))
         network.nodes[name] = device.node
     network.connect(pairwise(ROW))
+    # Once a program has read `device.world`, the robot applies every obstacle event before it decides.
+    await until(lambda: device._world.catch_up == CAUGHT_UP, "the fleet's state")
+    await publish_go_unless_stopped(NodeAccess(device.node, None, device._current_values))
     if has_model:
         await device.publish_model(manifest)
         await until(lambda: device.report()["models"].get("speed", {}).get("version"), "the model")

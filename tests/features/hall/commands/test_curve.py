@@ -75,12 +75,15 @@ async def test_unwatched_ground_is_not_empty(covers, why):
 PROGRAM = """
 import asyncio, sys
 from flockmq import Device
+from flockmq_agent.fleet.settings.publishing import publish_go_unless_stopped
+from flockmq_agent.models.publishing.node_access import NodeAccess
 
 async def main():
     scan = b'{"objects": [], "covers": [[-9, -9], [9, -9], [9, 9], [-9, 9]]}'
     got = []
     async with Device(%r) as device:
         device.node.subscribe(lambda batch: got.extend(each.payload for each in batch), prefixes=("do",))
+        await publish_go_unless_stopped(NodeAccess(device.node, None, device._current_values))
         while b"go" not in got:
             device.node.publish_nowait("local/flockmq/scan/a", scan)
             await asyncio.sleep(0.1)

@@ -182,6 +182,13 @@ async def test_only_ground_on_which_somebody_can_stand_needs_watching(blind, flo
     assert (await drive.speed(), drive.why) == (CRAWL if why else FULL, why)
 
 
+@pytest.mark.parametrize(("floor", "speed"), [({}, CRAWL), ({"walls": box(-9, -9, 9, 9)}, FULL)])
+async def test_walls_must_be_watched_unless_a_floor_plan_gives_them(floor, speed):
+    drive = Drive(NEAR | {"kinds": ["person", "wall"]}, floor, watched=AHEAD)
+    drive.sees("camera", covers=area(-9, -9, 9, 9, kinds=("person",)))
+    assert await drive.speed() == speed
+
+
 @pytest.mark.parametrize(
     ("kinds", "watched", "speed"),
     [(["person", "robot"], [], CRAWL), (["person", "robot"], ["Person"], FULL), ([], [], CRAWL)],

@@ -223,6 +223,7 @@ async def test_driving_where_the_command_does_not_look_is_a_problem(view_deg, sp
     own = OwnPose("hall", time.monotonic_ns(), (0, 0, 0))
     for step in range(1, 20):
         own = own.followed_by(own.at_ns + 10**8, (speed * step / 10, 0, 0))
+        own = own._replace(velocity_mps=(speed, 0))
         drive.world.floor_state.set_own_pose(own)
         await drive.speed()
     assert ("direction" in problems()) == is_named

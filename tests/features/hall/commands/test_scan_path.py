@@ -12,7 +12,6 @@ Before you raise one, try to do the new work after the report or the command has
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.skipif(sys.gettrace() is not None, reason="coverage or a debugger is tracing")
 @pytest.mark.parametrize("source", ["model", pytest.param("curve", marks=pytest.mark.slow)])
 def test_bytecodes_between_a_scan_and_its_command_stay_within_their_budget(tmp_path, source):

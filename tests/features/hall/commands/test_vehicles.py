@@ -40,6 +40,18 @@ async def test_robot_stops_before_the_edge_of_one_that_has_failed(loss):
         assert 1.79 < other.x - one.x < 1.9
 
 
+async def test_robot_is_unaffected_by_the_loss_of_a_distant_one_whose_pose_has_fields():
+    async with LocalFleet() as fleet:
+        one, other = Vehicle("r1"), Vehicle("r2", 3)
+        other.said = {"battery": 80}
+        await other.start(fleet)
+        await one.start(fleet)
+        before = await one.limit_after(12)
+        await fleet.kill("r2")
+        assert await one.limit_after(15) == pytest.approx(before) == pytest.approx(0.8)
+        assert {problem["kind"] for problem in one.device.report()["problems"]} >= {"lost_object"}
+
+
 async def test_each_robot_counts_with_its_own_radius():
     async with LocalFleet() as fleet:
         large = Vehicle("r1")

@@ -67,7 +67,8 @@ class Vehicle:
         way_m = 0.2 * min(self.limit, self.wish_mps)
         self.x += way_m * math.cos(self.heading)
         self.y += way_m * math.sin(self.heading)
-        return {"x_m": self.x, "y_m": self.y, "heading_rad": self.heading} | self.said
+        pose = {"x_m": self.x, "y_m": self.y, "heading_rad": self.heading, "battery": 80}
+        return pose | self.said
 
     def _detect(self):
         lidar, pose = self.tables["floor"]["observers"]["lidar"], (self.x, self.y, self.heading)

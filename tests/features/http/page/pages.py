@@ -1,5 +1,6 @@
 """Pages for tests: an HTTP server on a node without an agent, and a world that the test fills."""
 
+import asyncio
 import contextlib
 import struct
 import time
@@ -79,6 +80,22 @@ async def served(directory, drills=None, recorder=None, plan=None, **options):
     finally:
         await server.stop()
         await node.stop()
+
+
+@contextlib.asynccontextmanager
+async def repeating(node, messages):
+    """Publish what a function returns, five times a second."""
+
+    async def repeat():
+        while True:
+            for message in messages():
+                node.publish_nowait(*message)
+            await asyncio.sleep(0.2)
+
+    async with asyncio.TaskGroup() as tasks:
+        task = tasks.create_task(repeat())
+        yield
+        task.cancel()
 
 
 def heartbeat(device, incarnation=1):

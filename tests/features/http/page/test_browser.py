@@ -175,12 +175,16 @@ def test_swarm_has_its_three_rocks_under_their_ids(swarm, page):
 
 
 @pytest.mark.demo
-def test_team_has_its_claims_on_the_map(tmp_path, page):
+def test_team_has_its_searched_ground_and_its_targets_on_the_map(tmp_path, page):
     page.set_viewport_size({"width": 1200, "height": 900})
     with own_swarm(shutil.copytree(ROOT / "deploy" / "team", tmp_path / "team")) as team:
-        page.goto(re.search(r"dashboard at (\S+)", team.read("has collected"))[1])
-        page.locator("#map .claims li").nth(3).wait_for()
+        page.goto(re.search(r"dashboard at (\S+)", team.read("runs version 1"))[1])
+        for name in "ground", "bottle", "can":
+            page.locator("#map .left li").get_by_text(name, exact=True).wait_for()
         if os.environ.get("README_PICTURE"):
+            page.locator("#verdict").evaluate("it => it.hidden = true")  # or it may move the map
+            team.read("; 21 left")
+            page.locator("#map .claims li").nth(3).wait_for()
             page.locator("#map").screenshot(path=PICTURES / "team.png")
         page.goto("about:blank")
     assert (PICTURES / "team.png").stat().st_size <= PICTURE_BYTES_MAX

@@ -15,6 +15,8 @@ from tests.support.waiting import until
 
 pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
 
+import cv2
+
 from tests.features.cameras.images.shop import address_of, fleet
 
 pytestmark = pytest.mark.slow
@@ -207,6 +209,20 @@ def test_drawing_is_saved_for_another_device_and_taken_back(in_browser, tmp_path
                 await page.locator("#sheet").get_by_label("Zone").focus()
                 await user.type("press", "[[0, 0], [2, 0], [2, 2]]")
                 await until(lambda: "press" in desk.world.floor("map").zones, "the zone")
+
+    in_browser(story)
+
+
+def test_dark_camera_does_not_say_that_nothing_is_in_sight(in_browser, tmp_path):
+    cv2.imwrite(night := str(tmp_path / "night.png"), np.zeros((240, 320, 3), np.uint8))
+
+    async def story(page):
+        async with fleet(tmp_path, "device", source=night) as (shop, _, _):
+            await page.goto(address_of(shop))
+            await page.get_by_role("button", name="door of shop").click()
+            await page.get_by_text("The camera is dark.").wait_for()
+            assert await page.locator("#camera .about").text_content() == ""
+            assert not shop.world.snapshot().all_readings
 
     in_browser(story)
 

@@ -6,7 +6,7 @@ import re
 from flockmq.features.http.page.files import FILES, PageFiles
 from tests.support.paths import FEATURES
 
-BYTES_MAX = 244_000
+BYTES_MAX = 251_000
 PARSES_TEXT = (
     r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|srcdoc|DOMParser"
 )

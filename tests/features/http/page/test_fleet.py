@@ -47,6 +47,7 @@ def test_fleet_without_problems_is_well(tmp_path):
         "level": "good",
         "title": "All is well",
         "text": "All 2 devices are up.",
+        "others": [],
     }
 
 

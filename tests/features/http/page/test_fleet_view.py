@@ -1,12 +1,19 @@
 """What the page has of the fleet."""
 
-from flockmq.features.http.page.fleet_view import FleetView, ViewSection
+from flockmq.features.http.page.fleet_view import FleetView, ViewSection, runs_on
 from flockmq_agent.contract.messages import ModelStatus
 from flockmq_agent.world.reducer import World
 from flockmq_broker.topics.topic_names import model_status_topic
 from tests.agent.world import world_inputs as inputs
 from tests.agent.world.world_inputs import SITE, WALL_MS, S
 from tests.features.http.page.pages import finished
+
+
+def test_runtime_is_named_by_its_processor():
+    assert runs_on("ai_edge_litert", ["Edge TPU"]) == "CPU, LiteRT, Edge TPU"
+    assert runs_on("libedgetpu.so.1 in ai_edge_litert", ["Edge TPU"]) == "Edge TPU"
+    assert runs_on("onnxruntime on a GPU") == "GPU, ONNX Runtime"
+    assert not runs_on("")
 
 
 def test_values_that_were_left_out_come_when_there_is_room():

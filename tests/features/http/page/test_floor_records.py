@@ -7,10 +7,14 @@ from flockmq.features.http.page import plan
 from flockmq.features.http.page.caption import CAPTION_TOPIC, read_caption
 from flockmq.features.http.part import HttpPart
 from flockmq.testing import LocalFleet
+from flockmq_agent.contract.payloads.floor import Track
 from flockmq_agent.contract.typed_names import id_for
 from flockmq_agent.world.floor.hall import NO_HALL, Hall, Shelf
+from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.own_pose import body_id
 from tests.features.http.page.pages import (
     frame_with,
+    landmark,
     layout,
     obstacle,
     rectangle,
@@ -52,6 +56,34 @@ async def test_reported_objects_have_the_ids_of_their_agents_and_all_reporters(t
     found = sorted((each["label"], each["observers"]) for each in fleet["objects"].values())
     assert found == [("7", ["b"]), ("7", ["c"]), ("Grün_2", ["b", "c"])]
     assert not fleet["scanned"]
+
+
+async def test_objects_and_robots_have_their_sizes_unless_those_are_nonsense(tmp_path):
+    radii_m = {"a": 0.456, "b": 2, "c": -1, "d": "big", "e": True, "f": 1e300, "g": [1], "h": None}
+    body = Track(body_id("r1"), "rover", (9, 9), (0, 0), (0.05, 0, 0.05, 0.1))
+    async with served(tmp_path) as here:
+        for name, radius_m in radii_m.items():
+            place = {"x_m": 1, "y_m": 2, "frame": "hall", "further_fields": {"radius_m": radius_m}}
+            here.node.publish_nowait(*obstacle("b", name, **place))
+        here.node.publish_nowait(*scan("r1", body, sensor=POSE_REPORT, pose=(9, 9, 0)))
+        await until(lambda: len(here.world.floor("hall").objects) == 9, "the objects")
+        async with here.open() as feed:
+            fleet = (await feed.receive_json())["fleet"]
+    sized = {
+        each["label"]: each["radius"] for each in fleet["objects"].values() if "radius" in each
+    }
+    assert sized == {"a": 0.46, "b": 2}
+    assert fleet["places"]["hall r1"]["radius"] == 0.4
+
+
+async def test_landmark_in_sight_differs_from_a_passing_detection(tmp_path):
+    async with served(tmp_path) as here:
+        await here.node.publish(*landmark("1-a", "can", 1, 2), retained=True)
+        here.node.publish_nowait(*scan("b", track("1-a", "can", 1, 2), track("2-a", "can", 5, 2)))
+        await until(lambda: len(here.world.floor("hall").objects) == 2, "the objects")
+        async with here.open() as feed:
+            objects = (await feed.receive_json())["fleet"]["objects"]
+    assert [key for key, each in objects.items() if "landmark" in each] == ["hall 1-a"]
 
 
 async def test_page_gets_the_hall_and_its_end(tmp_path):

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import zlib
 
 import pytest
 
@@ -10,6 +11,7 @@ from flockmq.features.http.page.plan import FloorPlan
 from flockmq.features.http.part import HttpPart
 from flockmq_agent.contract.messages import Inference, ModelStatus, encode
 from flockmq_agent.contract.payloads.command import CommandStatus
+from flockmq_agent.contract.payloads.floor import FloorLayout, SearchedTile, SearchGrid
 from flockmq_agent.core.config.tables.floor import PlanConfig
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from tests.features.history.stopping import CAMERA, hall_after_a_stop
@@ -120,13 +122,84 @@ def test_map_has_links_versions_and_results_and_counts_objects_by_kind(run, tmp_
             await page.locator("#map").get_by_text(f"net version 2 {result}").wait_for()
             await page.locator("#devices").get_by_text(result, exact=True).wait_for()
         await page.locator("#map .legend .link").wait_for()
-        await page.locator("#map .legend .thing").wait_for()
-        legend = await page.locator("#map .legend li:has(i):visible").all_text_contents()
+        await page.locator("#map .legend").get_by_text("car").wait_for()
+        legend = await page.locator("#map .legend li:has(i, svg)").all_text_contents()
         assert legend == ["car", "device", "link", "unwatched"]
         await page.locator("#map .objects li").get_by_text("60 \u00d7 car").click()
         await page.locator("#map .picked").get_by_text("seen by east").wait_for()
         assert await page.locator("#map .objects li").count() == 1
         repeating.cancel()
+
+    run(story, tmp_path)
+
+
+IS_PAINTED = """([canvas, across, down]) => {
+    const { data } = canvas.getContext("2d").getImageData(across * canvas.width, down * canvas.height, 1, 1);
+    return data[3] > 0;
+}"""
+"""Whether the map has paint at a point, which is given as fractions of its width and height."""
+
+
+def test_classes_differ_in_shape_and_keep_it_and_a_reported_size_is_drawn(run, tmp_path):
+    symbols = """all => Object.fromEntries(all.map(
+        (item) => [item.textContent, item.querySelector("polygon").getAttribute("points")]
+    ))"""
+    kinds = "person", "can", "cone", "crate", "cup", "dock", "rock", "tyre"
+
+    async def story(here, page):
+        pond = {"x_m": 0, "y_m": 0, "frame": "hall", "further_fields": {"radius_m": 20}}
+        here.node.publish_nowait(*obstacle("b", "pond", **pond))
+        for x, kind in enumerate(kinds):
+            here.node.publish_nowait(*landmark(f"1-q{x}", kind, x, 0))
+        await page.goto("/")
+        legend = page.locator("#map .legend li:has(svg)")
+        await legend.nth(len(kinds)).wait_for()
+        before = await legend.evaluate_all(symbols)
+        assert before.keys() == {*kinds, "car"}
+        assert len(set(before.values())) == len(before)
+        canvas = await page.query_selector("#map canvas")
+        await page.wait_for_function(IS_PAINTED, arg=[canvas, 0.5, 0.1])
+        assert not await page.evaluate(IS_PAINTED, [canvas, 0.5, 0.01])
+        assert await page.locator("#map .left").is_hidden()  # landmarks alone are no job
+
+        here.node.publish_nowait(*landmark("1-r", "bottle", 0, 5))
+        await legend.get_by_text("bottle").wait_for()
+        assert (await legend.evaluate_all(symbols)).items() > before.items()
+
+    run(story, tmp_path)
+
+
+def test_map_shows_what_is_left_of_the_ground_and_of_each_class(run, tmp_path):
+    block = 0, 0, 20, 10  # 10 by 5 m
+    south_west = zlib.compress((b"\1" * 10 + b"\0" * 10) * 5 + b"\0" * 100)
+    tile = SearchedTile(SearchGrid(0.5, block, 200), ("bottle", "can"), 600, block, south_west)
+    shared = "flock/v1/town/floor/b/tile", encode(FloorLayout("hall", searched=tile))
+
+    async def story(here, page):
+        stain = landmark("3-a", "can", 5, 2)
+        for message in shared, landmark("1-a", "can", 4, 2), stain:
+            await here.node.publish(*message, retained=True)
+        here.world.floor_state.set_dismissal("3-a", stain[1])
+        await page.goto("/")
+        left = page.locator("#map .left li")
+        await left.nth(2).wait_for()
+        assert await left.all_text_contents() == [
+            "ground75 % leftnot searched in the last 10 min",
+            "bottle0 left",
+            "can1 left; 1 dismissed",
+        ]
+        for name in "searched", "dismissed":
+            await page.locator("#map .legend").get_by_text(name).wait_for()
+        canvas = await page.query_selector("#map canvas")
+        await page.wait_for_function(IS_PAINTED, arg=[canvas, 0.3, 0.7])
+        for corner in (0.3, 0.3), (0.7, 0.3), (0.7, 0.7):
+            assert not await page.evaluate(IS_PAINTED, [canvas, *corner])
+
+        here.world.floor_state.set_dismissal("3-a", b"")
+        await left.get_by_text("2 left", exact=True).wait_for()
+        here.node.publish_nowait(*scan("b", track("4-a", "can", 8, 1)))
+        await page.locator("#map .objects").get_by_text("3 \u00d7 can").wait_for()
+        assert await left.last.text_content() == "can2 left"  # one detection is no target
 
     run(story, tmp_path)
 

@@ -7,7 +7,14 @@ import random
 import pytest
 
 from flockmq.features.http.page import floor_records, map_objects, steps
-from tests.features.http.page.pages import finished, frame_with, landmark, scan, served, track
+from tests.features.http.page.pages import (
+    finished,
+    frame_with,
+    landmark,
+    scan,
+    served,
+    track,
+)
 
 
 async def remember_pallets(here, count):
@@ -41,6 +48,8 @@ async def test_map_has_the_objects_of_the_floor_after_every_change(tmp_path, see
             place = chance.uniform(-0.6, 0.6), chance.uniform(-0.6, 0.6)
             thing = f"{chance.randint(1, 14)}-a", chance.choice(["pallet", "box"]), *place
             topic, payload = landmark(*thing)
+            if chance.random() < 0.3:
+                here.world.floor_state.set_dismissal(thing[0], chance.choice([payload, b"", b""]))
             changes = (
                 (topic, payload),
                 (topic, payload),
@@ -51,6 +60,7 @@ async def test_map_has_the_objects_of_the_floor_after_every_change(tmp_path, see
             floor = here.world.floor("hall")
             seen, remembered = finished(objects.update(floor))
             assert {each.id: each for each in (seen | remembered).values()} == floor.objects
+            assert objects.dismissed == set(filter(floor.is_dismissed, floor.landmarks))
 
 
 async def test_device_runs_on_while_a_page_opens(tmp_path, monkeypatch):

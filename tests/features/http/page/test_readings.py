@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq.features.history.recorder import Series
 from flockmq.features.http.page.limits import QUIET_S
 from flockmq.features.http.page.readings import ReadingsQuery, find_readings
 from flockmq_agent.world.reducer import World
@@ -110,7 +111,7 @@ def test_page_gets_readings_and_their_history(tmp_path):
 
     async def read(paths, minutes, points):
         asked.append((paths, minutes, points))
-        return {"sensor/b/motor/rms": [(1, 0.0, 0.5, 1.0)]}
+        return {"sensor/b/motor/rms": Series(9, 1, [(1, 0.0, 0.5, 1.0)])}
 
     async def whole(recorder):
         async with served(tmp_path, recorder=recorder) as here, here.open():
@@ -129,5 +130,6 @@ def test_page_gets_readings_and_their_history(tmp_path):
     status, text = asyncio.run(whole(None))
     assert (status, "add [history] to device.toml" in text) == (404, True)
     status, found = asyncio.run(whole(SimpleNamespace(read=read, paths=tuple)))
-    assert (status, found) == (200, {"sensor/b/motor/rms": [[1, 0.0, 0.5, 1.0]]})
+    series = {"now": 9, "step": 1, "points": [[1, 0.0, 0.5, 1.0]]}
+    assert (status, found) == (200, {"sensor/b/motor/rms": series})
     assert asked == [(("sensor/a/motor/rms",), 60, 9)]

@@ -7,7 +7,8 @@ import pytest
 from flockmq.device import Device
 from flockmq.features.http.part import HttpPart
 from flockmq_agent.contract.payloads.resources import STOP_OFF, STOP_ON, STOP_UNHEARD
-from flockmq_agent.fleet.stop_signal.permit import STOPPED, UNINFORMED
+from flockmq_agent.fleet.stop_signal.motors import BY_JOYSTICK
+from flockmq_agent.fleet.stop_signal.permit import STARTED, STOPPED
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from tests.features.http.page.pages import heartbeat, layout, resources, status
 
@@ -26,15 +27,18 @@ def test_each_robot_shows_its_reasons_and_is_stopped_only_once_its_motors_are(ru
             await page.locator("#map .placed li", has_text=f"{rover}{text}{why}").wait_for()
 
         await page.goto("/")
-        tell("r2", STOP_OFF, start=UNINFORMED)
-        await shows("r2", "may not move", UNINFORMED)
+        tell("r2", STOP_OFF, start=STARTED)
+        await shows("r2", "may not move", STARTED.replace("`", ""))
+
+        tell("r2", STOP_OFF, motors=BY_JOYSTICK)
+        await shows("r2", "does not follow its model", BY_JOYSTICK)
+        # The robot lists this as a problem itself, once it has lasted for longer than a gripper takes.
+        assert not await page.get_by_role("heading", name="does not follow").count()
 
         tell("r2", STOP_UNHEARD, operator=STOPPED)
         await shows("r2", "stop not confirmed", STOPPED)
         tell("r2", STOP_ON, operator=STOPPED)
         await shows("r2", "motors stopped", STOPPED)
-        tell("r2", STOP_ON)  # as release 0.15.0 says it, which does not hear from the motors
-        await page.locator("#devices tr", has_text="r2stop not confirmed").wait_for()
 
         tell("r2", STOP_OFF)
         await page.locator("#devices tr", has_text="r2relays").wait_for()
@@ -65,7 +69,10 @@ def test_map_shows_who_has_claimed_what(in_browser, tmp_path):
                 pose["claim"] = claim
                 await claims.locator("li", has_text=f"r1sample {claim}").wait_for()
             await page.locator("#map .legend .claim").wait_for()
+            left = page.locator("#map .left li")
+            await left.get_by_text("2 left; 1 claimed").wait_for()
             pose["claim"] = None
+            await left.get_by_text("2 left", exact=True).wait_for()
             await claims.wait_for(state="hidden")
             driving.cancel()
 

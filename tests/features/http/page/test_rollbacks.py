@@ -29,8 +29,10 @@ from flockmq_agent.models.publishing.signing import read_signed_manifest
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.identity.member import Role
+from flockmq_broker.topics.delivered import Delivered
 from tests.agent.models.follow import DENSE, OTHER, SITE, TOPIC, good
 from tests.broker.security.identity.fleet import FleetIdentities
+from tests.features.http.page import pages
 from tests.support.waiting import DEADLINE_S, until
 
 
@@ -114,8 +116,7 @@ async def test_previous_version_is_published_once_for_two_clicks(tmp_path):
         first, second = await asyncio.gather(here.roll_back(), here.roll_back())
         done, refused = sorted((first, second))
         assert refused == (409, "another rollback is running; wait until it has finished")
-        current = f"occupancy version 1 is current at site {SITE}, counter 3, for 365 days"
-        assert done == (200, f"{current}; uploaded {len(DENSE)} bytes to a")
+        assert done == (200, f"version 1 is published; uploaded {len(DENSE)} bytes to a")
         assert here.current() == ("1", 3, "operator desk")
         assert ("note", f"somebody on this device rolled occupancy back: {done[1]}") in here.events
         assert len(read_published(here.desk, SITE, "occupancy")) == 3
@@ -152,10 +153,13 @@ def test_dashboard_names_the_target_and_the_outcome(in_browser, tmp_path):
 
             (here.desk / "own.key").chmod(0o644)
             await page.get_by_role("button", name="Roll back to version 1").click()
-            await page.get_by_text(re.compile(r"The rollback has failed: .*own\.key")).wait_for()
+            await page.locator("#sheet .bad", has_text=re.compile(r"own\.key")).wait_for()
             (here.desk / "own.key").chmod(0o600)
             await page.get_by_role("button", name="Roll back to version 1").dblclick()
             await page.get_by_text("Version 1 runs on 1 of 1 device.").wait_for()
+            off = Delivered("b", 1, 1, 0, *pages.status("b", "down"), retained=True, rebuild=False)
+            here.device.world.apply(off, 0)
+            await page.get_by_text("Out of reach: b.").wait_for()
             assert here.current()[:2] == ("1", 3)
 
             await page.keyboard.press("Escape")

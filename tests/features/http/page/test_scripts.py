@@ -40,11 +40,8 @@ def test_each_model_has_its_own_version_processor_and_time(tmp_path):
     program = """
     const { modelsOf } = await import("./panels.js");
     const models = [{ name: "detect", running: "2" }, { name: "drive", running: "1" }];
-    const others = [
-      ["detect", "libedgetpu.so.1 in ai_edge_litert", null, 15], ["door.onnx", "onnxruntime", null, 90],
-      ["far", "", "gateway", 40],
-    ];
-    const shown = modelsOf({ models, others, runtime: "ai_edge_litert", decision: 1 });
+    const others = [["detect", "Edge TPU", 15], ["door.onnx", "CPU, ONNX Runtime", 90], ["far", "gateway", 40]];
+    const shown = modelsOf({ models, others, runsOn: "CPU, LiteRT", decision: 1 });
     print(shown.map(({ title, runsOn, ms }) => [title, runsOn, ms]));
     """
     assert run_script(tmp_path, BROWSER + program) == [
@@ -136,10 +133,12 @@ def test_all_is_not_well_while_a_robot_may_not_move_and_its_crashed_agent_is_nam
     fleet.resources.set("r2", { stop: "off" });
     fleet.results.set("r2 drive", [["speed", 1]]);
     fleet.dated.set("r2 drive", now - 8000);
-    const [{ held, result }] = fleet.devices();
+    const [{ held }] = fleet.devices();
+    fleet.figures.problems = [];
+    const [{ result }] = fleet.devices();
     print([title, text, why, held.text, result]);
     """
     assert run_script(tmp_path, BROWSER + program) == [
-        "r2 and r10: may not move", "No pose.", "the agent has crashed; no pose",
+        "r2 and r10: may not move", "No pose.", "the agent has crashed",
         "the agent has crashed", "speed 1 (8 s ago)",
     ]  # fmt: skip

@@ -31,6 +31,10 @@ def test_total_that_a_browser_would_round_is_sent_as_text():
     assert shared_record("count", "bytes", 2**53 + 1) == ("count/bytes", "9007199254740993")
 
 
+def test_element_that_contains_the_separator_reads_as_one():
+    assert shared_record("set", "tasks", {"a · b", "c"}) == ("set/tasks", [2, ['"a · b"', "c"]])
+
+
 @pytest.mark.slow
 def test_counters_and_sets_are_shown_also_when_they_are_empty(run, tmp_path):
     async def story(here, page):

@@ -24,6 +24,9 @@ class Node:
     def retained_matching(self, topic_filter):
         return [(t, p, 1) for t, p in self.retained.items() if topic_filter in {"#", t}]
 
+    def retained_entry(self, topic):
+        return None
+
     def send(self, topic, payload=b"1", *, retained=False, origin="a"):
         if retained:
             self.retained[topic] = payload

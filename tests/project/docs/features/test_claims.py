@@ -1,7 +1,6 @@
 """The page about claims: two rovers with its configuration and its agent share out two samples."""
 
 import asyncio
-import json
 import re
 import time
 import tomllib
@@ -10,6 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_agent.inference.local.field_inputs import make
+from rover_control import Agent, Report, Result
+from rover_control.agent import report_pose
 from tests.agent.operations.swarm import swarm
 from tests.support.paths import ROOT
 
@@ -23,31 +24,33 @@ class Rover:
 
     def __init__(self, fleet, name, x_m):
         self.name, self.device, self.has_arrived = name, fleet.device(name), False
-        self.agent = {"to_json": json.dumps}
-        exec(BLOCKS["python"], self.agent)
+        exec(BLOCKS["python"], page := {"Agent": Agent})
         pose = {"x_m": x_m, "y_m": 0, "heading_rad": 0}
-        hardware = SimpleNamespace(pose=lambda: pose, collect=lambda: self.has_arrived)
-        self.control = SimpleNamespace(rover=hardware, read=self.read, drive=lambda _: None)
+        hardware = {
+            "pose": lambda: pose,
+            "collect": lambda: self.has_arrived,
+            "drive": lambda _: None,
+        }
+        self.agent = page["Collector"](SimpleNamespace(**hardware))
 
-    async def read(self, sensor):
-        return sensor()
-
-    async def publish(self, topic, payload=""):
-        await self.device.publish(topic, payload)
+    async def send(self, fill):
+        fill(report := Report(f"flock/v1/home/sensor/{self.name}"))
+        for message in report.messages:
+            await self.device.publish(message.topic, message.payload)
 
     async def step(self):
-        await self.agent["step"](self, self.control, f"flock/v1/home/sensor/{self.name}")
+        await self.send(lambda report: report_pose(self.agent, report, "pose"))
         await asyncio.sleep(0.1)
         inputs = make(self.name, {"inputs": CONFIG["model"]["inputs"]})
         inputs.look(self.device.world, time.monotonic_ns())
         result = {"outputs": {"speed": [[0]], "choice": [0]}, "rows": inputs.row_ids()}
-        await self.agent["follow_result"](self, self.control, result)
+        await self.send(lambda report: self.agent.act(Result(result), report))
 
 
 async def claims_after(steps, *rovers):
     for _ in range(steps):
         await asyncio.gather(*(rover.step() for rover in rovers))
-    return [rover.agent["intent"]["claim"] for rover in rovers]
+    return [rover.agent.claim for rover in rovers]
 
 
 @pytest.mark.virtual_time

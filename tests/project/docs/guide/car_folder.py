@@ -1,13 +1,11 @@
 """Follows docs/guide/steer.md, with generated videos, and a linear fit in place of PyTorch."""
 
-import re
-
 import numpy as np
 import onnx.numpy_helper
 import onnx.parser
 
 from tests.features.cameras.scripted import film
-from tests.project.docs.pages import blocks, edit
+from tests.project.docs.pages import blocks
 
 PAGE = "docs/guide/steer.md"
 LINEAR_PILOT = """
@@ -32,19 +30,14 @@ def bend(direction):
 
 def make_cars(folder):
     """Give a new swarm the page's videos, configuration and programs. The caller has run the page's first commands."""
-    _, settings, hardware, functions = blocks(PAGE, "Make the cars")
+    _, settings, hardware, agent = blocks(PAGE, "Make the cars")
     film(folder / "r1.mp4", bend(-1), 10, codec="mp4v")
     film(folder / "r2.mp4", bend(1), 10, codec="mp4v")
     rover = folder / "rover.toml"
     rover.write_text(rover.read_text().partition("[floor]")[0] + settings.text)
     (folder / "hardware.py").write_text(hardware.text)
     (folder / "test_swarm.py").write_text(blocks(PAGE, "Test it")[0].text)
-    agent = folder / "agent.py"
-    edit(agent, "STEP_S = 0.5", "STEP_S = 0.05")
-    edit(agent, "            repeat(report_rocks, mqtt, control),\n", "")
-    for function in functions.text.strip().split("\n\n\n"):
-        head = function.partition("(")[0]
-        edit(agent, re.search(rf"(?s){head}\(.*?(?=\n\n\n)", agent.read_text())[0], function)
+    (folder / "agent.py").write_text(agent.text)
 
 
 def save_pilot(file, text, **weights):

@@ -83,4 +83,5 @@ def test_commands_work_as_printed(tmp_path):
         words = [*words_of(overview), "-W", "6"]  # each frequent topic has a message within 5 s
         shown = subprocess.run(words, capture_output=True, text=True, check=False).stdout
     classes = set(re.findall(r"(?m)^flock/v1/swarm/([\w-]+)/", shown))
-    assert classes == {"count", "model", "model-status", "obstacle", "status", "task"}
+    the_go = {"setting", "unconfirmed-setting"}
+    assert classes == {"count", "model", "model-status", "obstacle", "status", "task"} | the_go

@@ -13,6 +13,7 @@ from flockmq.features.cameras.options import Options
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.world.floor.geometry import contains
 from sim.loop.robot_file import FILE
+from tests.agent.fleet.stop_signal.robots import GO, order
 from tests.features.cameras.pinhole import ASPECT, Pinhole
 from tests.project.docs.pages import blocks, section
 from tests.support.waiting import DEADLINE_S
@@ -60,6 +61,7 @@ async def test_robot_stands_until_it_has_evidence_and_then_follows_its_curve(
     speeds = []
     async with Device(load(path)) as robot, asyncio.timeout(DEADLINE_S):
         assert (await anext(robot.messages("robots/r1/speed"))).payload == b"0.0"
+        await order(robot, GO)
         robot.node.subscribe(
             lambda batch: speeds.extend(
                 float(m.payload) for m in batch if m.topic == "robots/r1/speed"

@@ -25,7 +25,7 @@ from tests.support.networks import two_machines
 from tests.support.program import poll_until
 
 PAGE = "docs/features/first-robot.md"
-RUN_ROBOT, RUN_DRIVE = commands(PAGE, "1. Start the robot")
+RUN_ROBOT, RUN_DRIVE, GO = commands(PAGE, "1. Start the robot")
 RUN_CAMERA, RUN_DETECTOR = commands(PAGE, "2. Start the camera")
 SEEN_LIVE = ("heartbeat", "status", "link", "obstacle", "tracks", "model-status", "inference")
 """The topics whose examples in the manual are compared with those of these devices."""
@@ -68,6 +68,7 @@ def test_robot_slows_down_crawls_and_waits_for_its_release(machine):
     status, release = commands(PAGE, "3. Break the camera")
     with running_on(machine, RUN_ROBOT), running_on(machine, RUN_DRIVE) as drive:
         wait_for_drive(drive, lambda _, mps: mps == 0)
+        machine.shell(GO)
         with running_on(machine, RUN_DETECTOR):
             wait_for_drive(drive, lambda x_m, mps: 9 < x_m < 11 and 0.4 < mps < 0.7)
             wait_for_drive(drive, lambda x_m, mps: x_m > 15 and mps == 1.5)
@@ -103,6 +104,7 @@ def test_model_takes_the_place_of_the_curve(machine):
             "flockmq model pack speed.onnx --name speed --version 1 --task brake -o speed-1"
         )
         machine.shell("flockmq model publish speed-1 -p 1884 --wait-for 1")
+        machine.shell(GO)
         wait_for_drive(drive, lambda x_m, mps: 6 < x_m < 14 and mps == 0.9)
         wait_for_drive(drive, lambda _, mps: mps == 1.5)
         compare_with_the_topics_page(machine)

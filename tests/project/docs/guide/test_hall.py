@@ -135,9 +135,12 @@ def start_the_robots(hall):
         edit(hall.boards[name].folder / "device.toml", "= 500", f"= {AGE_MAX_MS}")
         hall.start(name, run)
         hall.plug_in(name)
+    go, check, watch = commands(COMMISSION, "6. Walk the warehouse")
+    for name in ROBOTS:
+        hall.office.shell(f"mosquitto_sub -t flock/v1/home/resources/{name} -C 1")
+    hall.office.shell(go)
     for name in ROBOTS:
         hall.wait_for_speed(name, 1.5)
-    check, watch = commands(COMMISSION, "6. Walk the warehouse")
     # An overloaded machine has problems of its own, so "All is well" cannot be required.
     shown = wait_for(hall.office, f"{check} || true", "office reports")
     assert not re.search("a bug|may not|floor in|disagree", shown), shown

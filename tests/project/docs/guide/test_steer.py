@@ -1,4 +1,4 @@
-"""Follows docs/guide/steer.md on this machine."""
+"""Follows docs/guide/steer.md and docs/features/own-pilot.md on this machine."""
 
 import os
 import re
@@ -17,6 +17,7 @@ from tests.project.docs.pages import blocks, commands, edit, section
 from tests.support.paths import ROOT
 from tests.support.program import flockmq
 
+OWN_PILOT = "docs/features/own-pilot.md"
 TORCH_PYTHON = os.environ.get("TORCH_PYTHON", "")
 """A Python with PyTorch, which tools/check_pytorch.sh provides."""
 
@@ -135,7 +136,7 @@ def save_constant_pilot(folder, image, **outputs):
     declared = ", ".join(f"float[1, {len(row)}] {name}" for name, row in outputs.items())
     products = " ".join(f"{name} = Mul(white, {name}_row)" for name in outputs)
     graph = f"{{ white = ReduceMax<keepdims = 0>({image}) {products} }}"
-    (folder / "drive-1.toml").write_text(blocks(PAGE, "Bring your own pilot")[0].text)
+    (folder / "drive-1.toml").write_text(blocks(OWN_PILOT)[0].text)
     save_pilot(
         folder / "drive-1.onnx",
         f"pilot (float[1, 120, 160, 3] {image}) => ({declared}) {graph}",
@@ -149,8 +150,8 @@ def save_constant_pilot(folder, image, **outputs):
 def test_pilot_with_other_outputs_is_explained_and_leaves_the_joystick_working(folder, outputs):
     save_constant_pilot(folder, "image", **outputs)
     with own_swarm(folder, "--devices", 1) as swarm:
-        printed = swarm.read("version 1 cannot drive", "needs an output called command")
-        assert f"it gives {{'{next(iter(outputs))}'" in printed
+        printed = swarm.read("version 1 cannot drive: agent.py, line")
+        assert ("use one of ['output_0']" in printed) == ("output_0" in outputs)
         (folder / "stick.txt").write_text("0.1 0.2")
         printed += swarm.read("steering 0.1, throttle 0.2")
     assert printed.count("cannot drive") == printed.count("this is r1") == 1
@@ -158,8 +159,8 @@ def test_pilot_with_other_outputs_is_explained_and_leaves_the_joystick_working(f
 
 @pytest.mark.slow
 def test_pilot_with_the_names_of_donkeycar_drives(folder):
-    (case,) = re.findall(r"`(case .*?)`", section(PAGE, "Bring your own pilot"))
-    edit(folder / "agent.py", 'case {"command": [[steering, throttle]]}:', case)
+    (line,) = re.findall(r"`(steering, throttle = .*?)`", section(OWN_PILOT, "Other frameworks"))
+    edit(folder / "agent.py", 'steering, throttle = result.outputs["command"]', line)
     edit(folder / "rover.toml", "inputs.image", "inputs.img_in")
     save_constant_pilot(folder, "img_in", n_outputs0=[-0.4], n_outputs1=[0.2])
     with own_swarm(folder, "--devices", 1) as swarm:

@@ -1,4 +1,4 @@
-"""The quotations and first commands of docs/guide/swarm.md. tests/release/docker/test_swarm.py runs the next ones."""
+"""The quotations and commands of docs/guide/swarm.md."""
 
 import os
 import re
@@ -29,6 +29,11 @@ PAGE = "docs/guide/swarm.md"
 def test_page_quotes_the_folder(heading, file):
     (quoted,) = blocks(PAGE, heading)
     assert quoted.text in (FOLDER / file).read_text()
+
+
+def test_every_command_is_tested():
+    tested = [line for each in ("Create it", "Run it", "Test it") for line in commands(PAGE, each)]
+    assert tested == commands(PAGE)
 
 
 def test_readme_quotes_the_settings():

@@ -1,6 +1,5 @@
 """docs/guide/team.md is followed as written, and its result is the team in deploy/team."""
 
-import ast
 import json
 import os
 import re
@@ -17,14 +16,14 @@ import pytest
 from flockmq.testing import LocalSwarm
 from flockmq_broker.api.errors import FlockmqError
 from tests.cli.apps.swarm.live import own_swarm
-from tests.project.docs.pages import blocks, commands, edit
+from tests.project.docs.pages import blocks, commands
 from tests.support.paths import ROOT
 from tests.support.waiting import DEADLINE_S
 
 FOLDER = ROOT / "deploy" / "team"
 PAGE = "docs/guide/team.md"
-(SETTINGS,) = (each.text for each in blocks(PAGE, "Give the model its neighbours"))
-(FUNCTIONS,) = (each.text for each in blocks(PAGE, "Claim a sample"))
+(SETTINGS,) = (each.text for each in blocks(PAGE, "Describe the yard"))
+(AGENT,) = (each.text for each in blocks(PAGE, "Claim a target"))
 
 
 def shell(line, folder):
@@ -45,22 +44,14 @@ def my_team(tmp_path):
     folder = tmp_path / "my-team"
     settings, agent = folder / "rover.toml", folder / "agent.py"
     settings.write_text(settings.read_text().partition("[floor]")[0] + SETTINGS)
-    source = agent.read_text()
-    old = {
-        getattr(each, "name", ""): ast.get_source_segment(source, each)
-        for each in ast.parse(source).body
-    }
-    for name, new in {"step": FUNCTIONS, "report_rocks": "", "follow_model": ""}.items():
-        edit(agent, old[name], new)
-    edit(agent, "STEP_S = 0.5", "STEP_S = 0.1")
-    edit(agent, "report_rocks", "report_samples")
+    agent.write_text(AGENT)
     return folder
 
 
 def test_page_quotes_the_finished_folder():
     assert (FOLDER / "rover.toml").read_text().endswith(SETTINGS)
-    for part in FUNCTIONS.split("\n\n\n"):
-        assert part in (FOLDER / "agent.py").read_text()
+    assert (FOLDER / "agent.py").read_text() == AGENT
+    assert len(AGENT.splitlines()) <= 40
 
 
 def test_model_is_the_one_that_its_script_makes():
@@ -79,19 +70,18 @@ def test_team_of_the_page_survives_a_killed_rover_and_a_split(my_team):
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(shutil.which("mosquitto_sub") is None, reason="no mosquitto-clients")
-def test_team_of_the_page_runs_in_one_field(my_team):
+def test_team_of_the_page_runs_in_one_yard(my_team):
     run, *subscriptions = commands(PAGE, "Run it")
     assert run == f"flockmq swarm run {my_team.name}"
     with own_swarm(my_team) as swarm:
-        printed = swarm.read(*(f"simulator | r{number} has collected" for number in range(1, 6)))
+        printed = swarm.read("has collected", "; 12 left")
         inputs, result = (
             json.loads(subprocess.check_output(shlex.split(line.replace("1901", str(swarm.port))), timeout=DEADLINE_S))
             for line in subscriptions
         )  # fmt: skip
-    samples = re.findall(r"has collected (\w+)", printed)
-    assert len(samples) == len(set(samples))
-    assert inputs["inputs"]["samples"]["columns"] == ["x", "y", "mine", "present"]
-    assert len(result["rows"]["samples"]) == 3
+    assert len(set(re.findall(r"simulator \| (r\d) has collected", printed))) > 1
+    assert inputs["inputs"]["litter"]["columns"] == ["x", "y", "mine", "present"]
+    assert len(result["rows"]["places"]) == 3
 
 
 @pytest.mark.slow

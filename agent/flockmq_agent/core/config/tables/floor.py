@@ -61,7 +61,8 @@ class ObserverConfig(ConfigTable, frozen=True):
     blind: Annotated[tuple[Points, ...], Meta(max_length=BLIND_SPOTS_MAX)] = ()
     """Polygons on the map that the observer cannot see, in addition to the areas behind the floor plan's shelves."""
     kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
-    """The classes that the observer detects; default: all. A zone is watched only for these."""
+    """The classes that the observer detects; default: all. A zone is watched only for these. While the observer
+    reports any other class, its view counts as unwatched."""
     error_m: Annotated[float, Meta(ge=0.01, le=10)] = 0.08
     """The standard deviation of a position. With a known pose, 4 % of the distance is added along the line of sight."""
     needs_witness: bool | None = None
@@ -113,9 +114,10 @@ class FloorConfig(ConfigTable, frozen=True):
     )
     """Polygons by name, in metres. All devices learn them."""
     remember: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
-    """Classes of objects that do not move, and that stay on the map after they have left all views. Such a landmark is
-    removed when it is carried away, or its place is seen empty for two seconds. Only an observer with a known coverage
-    does that, and only if its own device remembers the class."""
+    """Classes of objects that do not move, and that stay on the map after they have left all views. Four detections
+    make such a landmark, which robots can claim as a target. It is removed by an agent, when it is carried away, or
+    when its place is seen empty for two seconds. Only an observer with a known coverage can see that, and only if its
+    own device remembers the class."""
     accelerations_mps2: dict[Kind, Annotated[float, Meta(ge=0.01, le=100)]] = msgspec.field(
         default_factory=dict
     )
@@ -147,6 +149,9 @@ class FloorConfig(ConfigTable, frozen=True):
     needs_scans: bool | None = None
     """Whether only a running observer can show that no object is near. Otherwise a running agent can, too. By default
     this is true with `observers`, and once the device has received a scan. With commands it is always true."""
+    drives_sideways: bool = False
+    """Whether the robot can move in any direction, whichever way it faces, as a drone or a drifting boat does. Its
+    heading is then not compared with its course. A robot that only reverses does not need this key."""
 
     def __post_init__(self) -> None:
         """Accept polygons that repeat their first point, and expect the scans of listed observers."""

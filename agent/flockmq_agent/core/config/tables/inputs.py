@@ -7,6 +7,7 @@ from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta
 
+from flockmq_agent.contract.payloads.floor import UNSEARCHED_S_MAX, UNSEARCHED_S_MIN
 from flockmq_agent.core.config.tables.camera_keys import CameraKeys, FramesPerS
 from flockmq_agent.core.config.tables.types import ConfigTable
 
@@ -162,14 +163,20 @@ class NearestInput(ConfigTable, frozen=True):
     the left of this one's heading; 0 for other objects. `fields.radius_m`: an additional field of an agent's report or
     of a robot's pose, or 0 for an object without it."""
     kinds: tuple[str, ...] = ()
-    """The classes that count; default: all, including the robot itself unless it has a `body`."""
+    """The classes that count; default: all, including the robot itself unless it has a `body`. `wall` and `solid`
+    add the nearest point of each wall and solid of the floor plan."""
     range_m: Annotated[float, Meta(ge=0.5, le=100)] | None = None
     """Objects that are farther away are left out."""
     view_deg: Annotated[float, Meta(ge=10, le=360)] | None = None
-    """Limits the objects to this angle around the heading. Without it, people behind a robot can fill the rows and hide
-    the one ahead. Allow for turns and reversing."""
+    """Limits the objects to this angle around the heading. Allow for turns and reversing. A model that gives a moving
+    robot its `[[command]]` must have this key, since people behind the robot could otherwise fill the rows."""
     skip_taken: bool = False
-    """Whether to leave out the objects that another robot holds, so that all rows are free or this robot's own."""
+    """Whether to leave out the objects that another robot holds, so that all rows are free or this robot's own. A
+    target right beside a lost robot also counts as taken."""
+    unsearched_s: Annotated[float, Meta(ge=UNSEARCHED_S_MIN, le=UNSEARCHED_S_MAX)] | None = None
+    """Fills the rows with places instead of objects: those within the floor plan's walls that no scan has covered for
+    this long. A scan counts only if its observer detects all of `kinds`, whose default is then `remember` of `[floor]`.
+    It does not work with `view_deg`."""
 
 
 class GridInput(ConfigTable, frozen=True):

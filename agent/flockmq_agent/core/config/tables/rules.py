@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
 from urllib.parse import urlsplit
 
 from msgspec import Meta
+from msgspec.structs import force_setattr
 
 from flockmq_agent.contract.limits import STATE_AGE_MAX_MS
 from flockmq_agent.core.config.tables.types import ConfigTable, Id
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
 
 COMMANDS_MAX: Final = 8
 """Maximum messages that one rule publishes. The value is an estimate, not measured."""
+PAUSE_S: Final = 10.0
+"""The default time between two alerts, so that a value near its limit does not flood the receivers."""
 PLACEHOLDERS: Final = ("rule", "device", "name", "state", "value", "id")
 """The placeholders that the payloads `on` and `off` may contain in braces."""
 _IN_TOPICS: Final = ("rule", "device", "name")
@@ -77,10 +80,18 @@ class RuleConfig(ConfigTable, frozen=True):
     status from 200 to 299."""
     ca_file: str | None = None
     """PEM file with the authorities that may have signed the webhook's certificate; default: those of the system."""
-    pause_s: Annotated[float, Meta(ge=0, le=1e6)] = 10.0
-    """Minimum time between two alerts about the same value. The end of an alert is never delayed."""
+    pause_s: Seconds | None = None
+    """Minimum time between two alerts about the same value. The end of an alert is never delayed. Default: 10, or 0
+    for a `floor/` path, so that no person goes unreported."""
     state_age_max_ms: Annotated[int, Meta(ge=1, le=1_000_000_000)] = STATE_AGE_MAX_MS
     """The age beyond which a function such as `min` leaves a reading out, which the status reports."""
+
+    def __post_init__(self) -> None:
+        """Choose the pause that suits the path."""
+        if self.pause_s is None:
+            force_setattr(
+                self, "pause_s", 0.0 if self.when.strip().startswith("floor/") else PAUSE_S
+            )
 
 
 def rules_problem(rules: Sequence[RuleConfig], device: str) -> str:

@@ -73,9 +73,9 @@ class ClientPublisher:
         self._sessions = sessions
         self._secured = secured
         self.topic_bridge: TopicBridgeHooks | None = None  # takes the messages of amqtt's clients
-        # The session that is publishing right now, if it may skip its own messages (No Local, or a bridge).
-        self._publishing: Session | None = None
-        # By clock: the publishers, among such sessions, of messages that the mesh has not routed back yet.
+        self.publishing: Session | None = None  # the session that is publishing right now
+        # By clock: the publishers of messages that the mesh has not routed back yet, if they may skip their own
+        # messages (No Local, or a bridge).
         self.own: dict[int, str] = {}
         # The sessions with messages that the mesh may not have routed back yet. They include those in `own`.
         self.unrouted: set[Session | None] = set()
@@ -113,7 +113,7 @@ class ClientPublisher:
                 return TOPIC_NAME_INVALID if topic_problem(topic) else NOT_AUTHORIZED
         if topic.startswith(RELEASE_TOPIC):
             properties = with_sender(properties, _publisher(session))
-        self._publishing = session if session is not None and session.skips_own else None
+        self.publishing = session
         try:
             if self.topic_bridge is None or session is None or session.client.amqtt is None:
                 clock = self._ingress.client_publish(
@@ -125,8 +125,8 @@ class ClientPublisher:
                 )
             if clock:
                 self.unrouted.add(session)
-                if self._publishing is not None:
-                    self.own[clock] = self._publishing.client_id
+                if session is not None and session.skips_own:
+                    self.own[clock] = session.client_id
         except InvalidOperation as rejection:
             if session is not None:
                 session.remark = str(rejection)
@@ -135,7 +135,7 @@ class ClientPublisher:
             self._count_forbidden(session, topic, f": {error}")
             return NOT_AUTHORIZED
         finally:
-            self._publishing = None
+            self.publishing = None
         return SUCCESS
 
     def forget_routed(self) -> None:
@@ -223,8 +223,9 @@ class ClientPublisher:
 
     def is_own(self, session: Session, source: MessageSource | None) -> bool:
         """Return whether the message being delivered was published by this session's own client."""
-        if self._publishing is not None:  # the message is routed during its publish call
-            return session is self._publishing
+        # The message may be routed during its publish call.
+        if self.publishing is not None and self.publishing.skips_own:
+            return session is self.publishing
         return (
             source is not None
             and source[0] == self._device

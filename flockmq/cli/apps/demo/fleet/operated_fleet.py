@@ -1,6 +1,7 @@
 """The devices of a demo with a story: fresh identities, a process for each, and an operator.
 
-The operator runs commands of `flockmq`, as a user would, so all that it publishes is signed.
+The operator runs commands of `flockmq`, as a user would, so all that it publishes is signed. It also sends
+the `go` after each start (`starter.py`).
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from flockmq.cli.apps.demo.fleet.process_group import POLL_S, ProcessGroup
 from flockmq.cli.apps.demo.ports import HOST
 from flockmq.cli.apps.demo.scenario import OUTAGE_S
 from flockmq.cli.apps.demo.steps import until
+from flockmq_broker.api.runtime import cancel_and_wait, start_task
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -92,13 +94,26 @@ class OperatedFleet:
         make_fleet(directory, site, tls_ports)
 
     async def run(self) -> None:
-        """Start the devices, and follow their records until cancelled. The caller stops `processes` afterwards.
+        """Start the devices and their robots, and follow them until cancelled. The caller then stops `processes`.
 
         Raises:
             DeviceStartError: A device cannot start.
             DeviceExitedError: A device ended by itself.
         """
         self.processes.start(*self.processes.names)
+        starter = start_task(self._send_go(), "the starter")
+        try:
+            await self._follow_records()
+        finally:
+            await cancel_and_wait(starter)
+
+    async def _send_go(self) -> None:
+        from flockmq.cli.apps.demo.starter import start_robots  # noqa: PLC0415 - the devices start meanwhile
+
+        addresses = {name: (HOST, port) for name, port in self._tls_ports.items()}
+        await start_robots(addresses, identity_of(self.directory, DESK))
+
+    async def _follow_records(self) -> None:
         while True:
             for name, record in self.processes.poll():
                 if isinstance(record, DeviceReady):

@@ -29,6 +29,7 @@ from flockmq.cli.connection.connect import Target, connect
 from flockmq.cli.connection.fleet_tls import BackboneTls
 from flockmq.cli.output.text import print_line
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.pending_change import PendingChange
 from flockmq_agent.core.config.addresses import parse_address
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.core.signed_documents.backbone import (
@@ -263,7 +264,9 @@ def publish_to_backbone(
 
 async def _publish(directory: Path, host: str, port: int, published: BackbonePublishCache) -> None:
     now_ms = wall_ms()
-    with temporary_folder() as folder:
+    advice = "repeat it with `flockmq fleet publish --backbone --via BROKER`"
+    change = PendingChange("the update of certificates and revocations", advice)
+    with change, temporary_folder() as folder:
         with Authority.at(directory, now_ms) as authority:
             write_identity(
                 folder, authority.pem, *authority.operator_credentials(now_ms, OPERATOR_LIFE)
@@ -279,6 +282,7 @@ async def _publish(directory: Path, host: str, port: int, published: BackbonePub
                 all_values, now_ms, is_empty=PUBLISHED_MARKER_TOPIC not in markers
             )
             values = [*new.items()]
+            change.is_sent = bool(values)
             for at in range(0, len(values), IN_FLIGHT_MAX):
                 batch = values[at : at + IN_FLIGHT_MAX]
                 await asyncio.gather(

@@ -17,6 +17,7 @@ from flockmq.cli.output.tables import console_for_tables, escaped
 from flockmq.cli.output.text import count_of, print_json, print_line
 from flockmq_agent.contract.errors import NoDevice, NotTaught
 from flockmq_agent.contract.local_topics import LABELS_TOPIC, TAUGHT_TOPIC, TEACH_TOPIC
+from flockmq_agent.contract.pending_change import PendingChange
 from flockmq_broker.api.mqtt import FAILURE
 from flockmq_broker.api.runtime import time_limit
 
@@ -117,26 +118,31 @@ def _render(report: dict[str, Any], console: Console) -> None:
 async def _ask(target: Target, request: dict[str, Any]) -> dict[str, Any]:
     """Send a request, and return the answer. Raises NotTaught, NoDevice."""
     request["id"] = uuid.uuid4().hex
-    async with connect(target) as client:
-        await client.subscribe(TAUGHT_TOPIC)
-        # Use QoS 0: a device with a full disk acknowledges nothing, but still answers.
-        await client.send(TEACH_TOPIC, msgspec.json.encode(request), 0, retained=False)
-        with suppress(TimeoutError), waiting(f"waiting for {target}"):
-            async with time_limit(WAIT_S):
-                async for message in client.messages:
-                    answer: dict[str, Any] = msgspec.json.decode(message.payload)
-                    if message.retained or answer.get("id", request["id"]) != request["id"]:
-                        continue  # the answer to another client's request
-                    if answer["problem"]:
-                        raise NotTaught(answer["problem"])
-                    return answer
-        # Only an acknowledgement tells a refused request from a missing device. This request has no effect.
-        with suppress(NoDevice):
-            if await client.send(TEACH_TOPIC, b"{}", 1, retained=False, timeout_s=1.0) >= FAILURE:
-                raise NotTaught(
-                    f"the device on {target} lets only operators and its own programs use its labels; use an "
-                    "operator's --user or --identity"
-                )
-    raise NoDevice(
+    with PendingChange("the request", "check with `flockmq model labels`") as change:
+        async with connect(target) as client:
+            await client.subscribe(TAUGHT_TOPIC)
+            change.is_sent = True
+            # Use QoS 0: a device with a full disk acknowledges nothing, but still answers.
+            await client.send(TEACH_TOPIC, msgspec.json.encode(request), 0, retained=False)
+            with suppress(TimeoutError), waiting(f"waiting for {target}"):
+                async with time_limit(WAIT_S):
+                    async for message in client.messages:
+                        answer: dict[str, Any] = msgspec.json.decode(message.payload)
+                        if message.retained or answer.get("id", request["id"]) != request["id"]:
+                            continue  # the answer to another client's request
+                        if answer["problem"]:
+                            raise NotTaught(answer["problem"])
+                        return answer
+            # Only an acknowledgement tells a refused request from a missing device. This request has no effect.
+            with suppress(NoDevice):
+                if (
+                    await client.send(TEACH_TOPIC, b"{}", 1, retained=False, timeout_s=1.0)
+                    >= FAILURE
+                ):
+                    raise NotTaught(
+                        f"the device on {target} lets only operators and its own programs use its labels; use an "
+                        "operator's --user or --identity"
+                    )
+    raise change.unknown(
         f"the broker on {target} does not answer; choose a device started by `flockmq run` with --host and --port"
     )

@@ -1,6 +1,6 @@
 // Canvas helper: scales for high-DPI screens, uses the theme's colours, and redraws only on change.
 
-const COLOURS = ["panel", "line", "strong", "text", "soft", "good", "bad", "note", "accent"];
+const COLOURS = ["panel", "line", "strong", "text", "soft", "good", "bad", "note", "accent", "violet", "pink", "olive"];
 const calm = matchMedia("(prefers-reduced-motion: reduce)");
 
 /** Base class of panels with a canvas. The subclass's `paint(now)` returns true while an animation is running. */
@@ -54,6 +54,15 @@ export class Surface {
 
   polygon(points) {
     this.path(points).context.closePath();
+    return this;
+  }
+
+  /** Begin a path with a shape of `symbols.js`. */
+  outline(shape, [x, y], radius) {
+    const { context } = this;
+    context.beginPath();
+    for (const corner of shape) context.lineTo(x + corner[0] * radius, y + corner[1] * radius);
+    context.closePath();
     return this;
   }
 

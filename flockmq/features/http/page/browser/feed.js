@@ -33,6 +33,11 @@ export async function ask(path, question = {}, answerMs = ANSWER_MS) {
   return answer.status === 204 ? null : answer.json();
 }
 
+/** Like `ask`, for a request that changes something. */
+export const order = (...request) => ask(...request).catch((error) => {
+  throw error.status ? error : new Error(`${SILENT} The outcome is unknown: the request may have taken effect.`);
+});
+
 /**
  * Keep the live feed open, reconnecting with back-off.
  *

@@ -1,15 +1,16 @@
 // The page's model of the fleet: the state from the live feed, and views derived from it.
 
-import { byDevices, byName, count, moment, names, rounded, span } from "./dom.js";
+import { byDevices, byName, moment, names, rounded, span } from "./dom.js";
 import { deviceOf } from "./floor.js";
 
-const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "halls", "scanned", "places", "agreement", "captions", "commands", "models", "running", "decisions", "results", "dated", "readings", "shared"];
+const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "halls", "scanned", "searched", "places", "agreement", "captions", "commands", "models", "running", "decisions", "results", "dated", "readings", "shared"];
 const NONE_LEFT_OUT = { obstacles: 0, objects: 0, shared: 0 };
 const EVENTS_MAX = 300;
 const SECONDS_MAX = 300;
 
 const BROKEN_MS = 30_000; // how long a link between two live devices is shown as broken; they may no longer need it
 
+const OF_MOTORS = ["agent", "motors", "stop"]; // with such a problem, a robot's motors may not have its model's result
 const STOPS = { on: "motors stopped", unheard: "stop not confirmed" };
 export const STATES = { up: "up", lost: "lost", stopped: "stopped", unheard: "not seen yet" };
 
@@ -135,14 +136,14 @@ export class Fleet {
     return this.problemsOf(name).filter(({ kind, level }) => kind === "agent" && level !== "note").map(({ what }) => what);
   }
 
-  /** Return why the robot of a device that is up does not drive, as `{text, why, isBad, lacksPermit}`; otherwise null. */
+  /** Return why the robot of a device that is up does not drive, as `{text, why, isBad}`; otherwise null. */
   heldOf(name) {
-    const { stop, reasons = [] } = this.resources.get(name) ?? {};
+    const { stop, reasons = [], permitted } = this.resources.get(name) ?? {};
     if (this.states.get(name) !== "up" || !(stop || reasons.length)) return null;
-    const failures = this.agentFailures(name);
-    const lacksPermit = stop in STOPS || reasons.length > 0;
-    const [text, ...why] = [...(lacksPermit ? [STOPS[stop] ?? "may not move"] : []), ...failures, ...reasons];
-    return text ? { text, why: why.join("; "), isBad: stop === "unheard" || failures.length > 0, lacksPermit } : null;
+    const failures = this.agentFailures(name); // they explain the other reasons
+    const state = STOPS[stop] ?? (reasons.length && (permitted ? "does not follow its model" : "may not move"));
+    const [text, ...why] = [state, ...(failures.length ? failures : reasons)].filter(Boolean);
+    return text ? { text, why: why.join("; "), isBad: stop === "unheard" || failures.length > 0 } : null;
   }
 
   /** Return whether the devices agree, as `{level, text}`; null if there are none to compare. */
@@ -179,7 +180,8 @@ export class Fleet {
     each(this.results, (device, name, items) => {
       const at = this.dated.get(`${device.name} ${name}`);
       const age = at == null ? "" : ` (${span(Date.now() - at - this.offset)} ago)`;
-      device.result = device.state === "up" ? items.map((item) => item.map(briefly).join(" ")).join(" · ") + age : "";
+      const isInDoubt = device.held || (device.stop && this.problemsOf(device.name).some(({ kind }) => OF_MOTORS.includes(kind)));
+      device.result = device.state === "up" && !isInDoubt ? items.map((item) => item.map(briefly).join(" ")).join(" · ") + age : "";
     });
     each(this.decisions, (device, _name, ms) => (device.decision = Math.max(device.decision ?? 0, ms)));
     each(this.obstacles, (device) => device.obstacles++);
@@ -205,7 +207,7 @@ export class Fleet {
       if (!found.has(name)) found.set(name, { name, version, devices: [] });
       const model = found.get(name);
       const runs = running === model.version;
-      const step = runs ? "runs" : ["failed", "rolled-back", "refused"].includes(state) ? "failed" : "waits";
+      const step = runs ? "runs" : ["failed", "held", "rolled-back", "refused"].includes(state) ? "failed" : "waits";
       model.devices.push({ device, state, version, running, reason, step });
     }
     return [...found.values()].sort((a, b) => byName(a.name, b.name));
@@ -217,21 +219,25 @@ export class Fleet {
     const { other } = this.reader;
     if (this.silent != null) return { level: "bad", title: `${other} is lost`, text: this.silence(devices.length) };
     if (other && !devices.length) return { level: "note", title: `Waiting for ${other}`, text: "Its state arrives within a few seconds." };
-    const [worst, ...others] = byDevices(this.figures.problems, sameProblem).map(inWords);
-    if (worst) return { ...worst, others };
-    const held = devices.filter((device) => device.held).map(({ name, held: { text, why } }) => ({ device: name, what: text, why, level: "note" }));
-    const [first, ...rest] = byDevices(held, sameProblem).map(inWords);
-    if (first) return { ...first, others: rest };
+    const inOrder = (problems) => byDevices(problems, sameProblem).map(inWords);
+    const isAside = ({ kind }) => kind === "clients_logins_refused"; // one user's mistake
+    const others = inOrder(this.figures.problems.filter(isAside));
+    const listed = this.figures.problems.filter((problem) => !isAside(problem));
+    const lost = this.inState("lost").map((device) => ({ kind: "device", device, what: "is lost" })); // a second before its problem
+    // A robot that may move lists idle motors as a problem itself, unless they rest only briefly, as for a gripper.
+    const held = devices.filter((device) => device.held && !device.permitted).map(({ name, held: { text, why } }) => ({ device: name, what: text, why, level: "note" }));
+    const [first, ...rest] = inOrder(listed.length ? listed : [...lost, ...held]);
+    if (first) return { ...first, others: [...rest, ...others] };
     const up = this.inState("up").length;
     const expected = devices.length - this.inState("stopped").length;
     const waiting = this.rollouts().find(({ devices: all }) => all.some(({ step }) => step === "waits"));
-    const title = "All is well";
+    const well = (text) => ({ level: "good", title: "All is well", text, others });
     if (waiting) {
       const { name, version, devices: all } = waiting;
-      return { level: "good", title, text: `${name} version ${version} is rolling out: ${all.filter(({ step }) => step === "runs").length} of ${all.length}` };
+      return well(`${name} version ${version} is rolling out: ${all.filter(({ step }) => step === "runs").length} of ${all.length}`);
     }
-    if (devices.length < 2) return { level: "good", title, text: other ? "Its only device is up." : "This device knows no other devices." };
-    return { level: "good", title, text: up < expected ? `${up} of ${count(expected, "device")} have been seen so far.` : `All ${count(up, "device")} are up.` };
+    if (expected < 2) return well(other || devices.length > 1 ? "One device is up." : "This device knows no other devices.");
+    return well(up < expected ? `${up} of ${expected} devices have been seen so far.` : `All ${up} devices are up.`);
   }
 
   /** Return the text for a remote site that is silent. */
@@ -255,5 +261,5 @@ function inWords({ kind, device, devices, what, level = "bad", why, do: remedy, 
 
 const those = (section, state) => [...section.keys()].filter((name) => section.get(name) === state);
 const briefly = (value) => (typeof value === "number" ? rounded(value, Math.max(Math.abs(value), 1)) : value);
-const capital = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}`;
+const capital = (text) => text.replace(/^[a-z](?=[a-z]*([ ,]|$))/, (first) => first.toUpperCase()); // not of a name such as r1
 const pair = (a, b) => (a < b ? `${a} ${b}` : `${b} ${a}`);

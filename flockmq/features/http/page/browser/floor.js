@@ -1,6 +1,7 @@
 // The map's model of one frame: the records of `floor_records.py`, with their movement, trails and extent.
 
 import { Glide } from "./glide.js";
+import { CLASSES_MAX } from "./symbols.js";
 
 export const TRAIL_MS = 3000;
 const MARGIN = 0.035; // on each side, as a share of the map's width or height
@@ -18,9 +19,13 @@ export class Floor {
     this.objects = new Map();
     this.seen = []; // the objects in sight, people first
     this.remembered = []; // the others, which do not move
+    this.classes = new Map(); // all objects by class, in that order
+    this.wanted = new Set(); // the classes that are searched for, or have had a landmark or a claim
+    this.hasJob = false; // whether robots have searched, claimed or dismissed anything
     this.sides = new Map(); // by label: on which side of its mark it was last written
     this.observers = new Map();
     this.isScanned = false; // only a frame that has had scans has unwatched ground
+    this.searched = null; // the record of the searched ground, if robots search
     this.places = new Map();
     this.zones = new Map();
     this.links = []; // between placed devices, as `[a, b, state]`
@@ -33,8 +38,8 @@ export class Floor {
   /** Take over the fleet's records. `now` is the browser's clock. */
   update(fleet, now) {
     const before = new Map(this.places);
-    this.follow(this.objects, fleet.objects, (object, { position, velocity, at, label, claimed_by: holder }) => {
-      Object.assign(object, { label, holder });
+    this.follow(this.objects, fleet.objects, (object) => {
+      const { position, velocity, at } = object;
       object.trail = (object.trail ?? []).filter(([time]) => now - time < TRAIL_MS);
       object.glide.aim(position, now, velocity, at + fleet.offset);
       extend(object.trail, [now, ...object.glide.at(now)]);
@@ -43,29 +48,41 @@ export class Floor {
     const order = ({ kind, name }) => `${kind === "person" ? "" : kind} ${name}`;
     this.seen = objects.filter(({ observers }) => observers.length).sort((a, b) => (order(a) < order(b) ? -1 : 1));
     this.remembered = objects.filter(({ observers }) => !observers.length);
-    this.follow(this.observers, fleet.observers, ({ glide }, { outline }) => glide.aim(outline, now));
+    this.classes = Map.groupBy([...this.seen, ...this.remembered], ({ kind }) => kind);
+    for (const { kind, holder, dismissed } of objects.filter((object) => object.holder || isLandmark(object))) {
+      if (this.wanted.size < CLASSES_MAX) this.wanted.add(kind);
+      this.hasJob ||= Boolean(holder || dismissed);
+    }
+    this.searched = fleet.searched.get(`${this.frame} searched`);
+    this.hasJob ||= Boolean(this.searched);
+    for (const kind of this.searched?.kinds ?? []) if (this.wanted.size < CLASSES_MAX) this.wanted.add(kind);
+    this.follow(this.observers, fleet.observers, ({ glide, outline }) => glide.aim(outline, now));
     this.isScanned ||= this.observers.size > 0 || fleet.scanned.has(`${this.frame} scanned`);
-    this.follow(this.places, fleet.places, ({ glide }, { pose: [x, y, heading] }) => glide.aim([x, y, Math.cos(heading), Math.sin(heading)], now));
+    this.follow(this.places, fleet.places, ({ glide, pose: [x, y, heading] }) => glide.aim([x, y, Math.cos(heading), Math.sin(heading)], now));
     this.follow(this.zones, fleet.zones, () => {});
     const hall = fleet.halls.get(`${this.frame} hall`) ?? NO_HALL;
     if (hall !== this.hall) this.hallArea = hall === NO_HALL ? [] : bounds([hall.walls, ...hall.shelves].flat());
     this.hall = hall;
     // A lost robot stays where it was last heard.
-    for (const [name, place] of before) if (!this.places.has(name) && !place.fixed && fleet.isExpected(name)) this.places.set(name, { ...place, isOld: true, record: null });
+    for (const [name, place] of before) if (!this.places.has(name) && !place.fixed && fleet.isExpected(name)) this.places.set(name, { ...place, isOld: true, searches: null, record: null });
     const links = fleet.pairs().filter(([a, b, state]) => this.places.has(a) && this.places.has(b) && ["up", "down"].includes(state));
     this.links = links.length > LINKS_MAX ? [] : links;
     this.fit(now);
   }
 
-  /** Make `items` match this frame's `records`, and call `change(item, record)` for each new record. */
+  /** Return whether an object is a detection of a wanted class that is not a target yet. Many of these are false. */
+  isUnconfirmed(object) {
+    return this.hasJob && this.wanted.has(object.kind) && object.kind !== "person" && !(isLandmark(object) || object.label || object.holder);
+  }
+
+  /** Make `items` match this frame's `records`, and call `change(item)` for each new record. */
   follow(items, records, change) {
     const names = new Set();
     for (const record of records.values()) {
       if (record.frame !== this.frame) continue;
       names.add(record.name);
-      const item = items.get(record.name) ?? { glide: new Glide() };
-      if (item.record !== record) change(Object.assign(item, record, { record, isOld: false }), record);
-      items.set(record.name, item);
+      const { glide = new Glide(), trail, record: before } = items.get(record.name) ?? {};
+      if (before !== record) change(items.set(record.name, { ...record, holder: record.claimed_by, record, glide, trail }).get(record.name));
     }
     for (const name of items.keys()) if (!names.has(name)) items.delete(name);
   }
@@ -73,11 +90,12 @@ export class Floor {
   /** Choose the extent: the plan, the hall and all that is known. Without a plan or walls, it includes what is watched. */
   fit(now) {
     const points = [
-      ...[...this.objects.values()].map(({ position }) => position),
+      ...[...this.objects.values()].filter((object) => !this.isUnconfirmed(object)).map(({ position: [x, y], radius = 0 }) => [x - radius, y - radius, x + radius, y + radius]),
       ...[...this.places.values()].map(({ pose }) => pose.slice(0, 2)),
       ...[...this.zones.values(), ...(this.area || this.hall.walls.length ? [] : this.observers.values())].map(({ outline }) => outline),
       this.area ?? [],
       this.hallArea,
+      (!this.hall.walls.length && this.searched?.area) || [],
     ].flat();
     const needed = bounds(points.length ? points : [0, 0]);
     const held = this.extent.values.length ? this.extent.values : needed;
@@ -107,6 +125,8 @@ export class Floor {
     return this.extent.moves(now) || items.some(({ glide }) => glide.moves(now));
   }
 }
+
+const isLandmark = ({ landmark, observers }) => landmark || !observers.length;
 
 /** Return the device of an observer, whose name is `device` or `device/sensor`. */
 export const deviceOf = (observer) => observer.split("/")[0];

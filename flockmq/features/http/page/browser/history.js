@@ -7,22 +7,22 @@ const SPANS = [[60, "Hour"], [1440, "Day"], [10080, "Week"], [43200, "Month"]];
 const POINTS = 240;
 const EVERY_MS = 60_000; // a new point comes each minute
 const CHARTS = { minutes: 1440, points: 24 }; // range and resolution of the small charts
+const NONE = { points: [] };
 
-/** Return a chart of points `[minutes ago, minimum, mean, maximum]`. */
-function draw(points, minutes) {
-  const [width, height] = [reach(points, minutes), 100];
-  const chart = svg("svg", { viewBox: `0 0 ${width} ${height}`, preserveAspectRatio: "none", role: "img", "aria-label": scale(points) || "nothing recorded yet" });
+/** Return a chart of points `[minutes ago, minimum, mean, maximum]`, each of which lasts `step` minutes. */
+function draw({ points, step }) {
+  const width = reach(points);
+  const chart = svg("svg", { viewBox: `0 0 ${width} 100`, preserveAspectRatio: "none", role: "img", "aria-label": scale(points) || "nothing recorded yet" });
   const [low, high] = range(points);
   const y = (one) => (high > low ? 4 + 92 * (1 - (one - low) / (high - low)) : 50).toFixed(1);
-  for (const found of parts(points, width)) {
-    const [first] = found;
-    const part = found.length > 1 ? found : [first, [first[0] - width / 100, ...first.slice(1)]]; // widen a single point, or it would be invisible
-    const x = ([ago]) => (width - ago).toFixed(1);
-    const line = (of) => part.map((point) => `${x(point)} ${y(of(point))}`);
-    const band = [...line(([, least]) => least), ...line(([, , , most]) => most).reverse()];
-    chart.append(svg("path", { class: "band", d: `M${band.join("L")}Z` }));
-    const mean = line(([, , usual]) => usual);
-    chart.append(svg("path", { class: "line mean", d: `M${mean.join("L")}` }));
+  const parts = []; // so that no line hides a gap
+  points.forEach((point, at) => {
+    if (points[at - 1]?.[0] !== point[0] + step) parts.push([]);
+    parts.at(-1).push(point);
+  });
+  for (const part of parts) {
+    const line = (of) => part.flatMap((point) => [0, step].map((after) => `${width - point[0] + after} ${y(point[of])}`));
+    chart.append(svg("path", { class: "band", d: `M${[...line(1), ...line(3).reverse()].join("L")}Z` }), svg("path", { class: "line mean", d: `M${line(2).join("L")}` }));
   }
   return chart;
 }
@@ -38,8 +38,8 @@ export class SmallCharts {
     [this.drawn, this.drawnAt] = [String(paths), Date.now()];
     const found = await ask("history", { paths, ...CHARTS });
     for (const path of paths) {
-      const points = found[path] ?? [];
-      this.placeOf(path)?.replaceChildren(h("span", { class: "small" }, draw(points, CHARTS.minutes), h("span", { text: scale(points) })));
+      const series = found[path] ?? NONE;
+      this.placeOf(path)?.replaceChildren(h("span", { class: "small" }, draw(series), h("span", { text: scale(series.points) })));
     }
   }
 }
@@ -51,20 +51,8 @@ function scale(points) {
   return low === high ? rounded(low, 0) : `${rounded(low, high - low)} to ${rounded(high, high - low)}`;
 }
 
-/** Return how many minutes a chart covers: the requested range, or less if the values begin later. */
-const reach = (points, minutes) => Math.min(minutes, Math.max(10, points[0]?.[0] ?? minutes));
-
-/** Split the points into segments at gaps, so that no line hides a gap. */
-function parts(points, minutes) {
-  const gaps = points.slice(1).map(([ago], at) => points[at][0] - ago).sort((a, b) => a - b);
-  const longest = Math.max(3 * (gaps[gaps.length >> 1] ?? 0), minutes / 50);
-  const found = [];
-  points.forEach((point, at) => {
-    if (!at || points[at - 1][0] - point[0] > longest) found.push([]);
-    found.at(-1).push(point);
-  });
-  return found;
-}
+/** Return how many minutes a chart covers. */
+const reach = (points) => Math.max(10, points[0]?.[0] ?? 0);
 
 const range = (points) => [Math.min(...points.map(([, low]) => low)), Math.max(...points.map(([, , , high]) => high))];
 
@@ -78,11 +66,11 @@ export class History {
     this.chosen = null;
     this.chart = h("div", { class: "plot", tabindex: 0, role: "group", "aria-label": "Chart; arrow keys show single points" });
     this.said = h("p", { class: "soft", role: "status" });
-    this.ends = [h("span"), h("span")];
+    this.ends = [h("span"), h("span"), h("span")];
     this.scale = [h("span"), h("span"), h("span")]; // beside the chart, from the top
     this.buttons = SPANS.map(([minutes, text]) => h("button", { class: "small", text, onclick: () => this.load(minutes) }));
     this.element = h("figure", {}, h("div", { class: "buttons", role: "group", "aria-label": "Time" }, ...this.buttons), h("div", { class: "scaled" }, this.chart, h("p", { class: "scale soft", "aria-hidden": "true" }, ...this.scale)), h("p", { class: "ends soft" }, ...this.ends), this.said);
-    this.chart.addEventListener("pointermove", ({ offsetX }) => this.point(reach(this.points, this.minutes) * (1 - offsetX / this.chart.clientWidth)));
+    this.chart.addEventListener("pointermove", ({ offsetX }) => this.point(reach(this.points) * (1 - offsetX / this.chart.clientWidth) + this.step / 2));
     this.chart.addEventListener("pointerleave", () => this.choose(null));
     this.chart.addEventListener("keydown", ({ key }) => {
       const step = { ArrowLeft: -1, ArrowRight: 1 }[key];
@@ -98,19 +86,21 @@ export class History {
     try {
       const found = await ask("history", { paths: [this.path], minutes, points: POINTS });
       if (this.minutes !== minutes) return;
-      this.points = found[this.path] ?? [];
+      Object.assign(this, found[this.path] ?? NONE);
     } catch (error) {
       write(this.said, error.message);
       return;
     }
-    this.chart.replaceChildren(draw(this.points, minutes));
+    this.chart.replaceChildren(draw(this));
     const [low, high] = range(this.points);
     const marks = !this.points.length ? ["", "", ""] : low === high ? ["", this.text(low), ""] : [high, (low + high) / 2, low].map((mark) => this.text(mark));
     writeAll(this.scale, marks);
-    const now = Date.now();
-    write(this.ends[0], moment(now - reach(this.points, minutes) * 60_000));
-    write(this.ends[1], moment(now));
+    writeAll(this.ends, this.points.length ? [this.time(reach(this.points)), `one point per ${this.step < 60 ? `${this.step} min` : `${this.step / 60} h`}`, this.time(0)] : ["", "", ""]);
     this.choose(null);
+  }
+
+  time(ago) {
+    return moment((this.now - ago) * 60_000);
   }
 
   /** Return a value with its unit, rounded for this chart. */
@@ -119,7 +109,7 @@ export class History {
     return `${rounded(number, high - low)}${this.unit}`;
   }
 
-  /** Show the point nearest to a time. */
+  /** Show the point that starts nearest to a time. */
   point(ago) {
     const away = this.points.map((point) => Math.abs(point[0] - ago));
     this.choose(away.length ? away.indexOf(Math.min(...away)) : null);
@@ -131,7 +121,7 @@ export class History {
     if (at !== null) {
       const [ago, low, mean, high] = this.points[at];
       const between = low === high ? "" : ` (${this.text(low)} to ${this.text(high)})`;
-      return write(this.said, `${moment(Date.now() - ago * 60_000)}: ${this.text(mean)}${between}`);
+      return write(this.said, `${this.time(ago)}: ${this.text(mean)}${between}`);
     }
     const [low, high] = range(this.points);
     const mean = this.points.reduce((sum, point) => sum + point[2], 0) / this.points.length;

@@ -50,7 +50,7 @@ const parts = [
   [verdict, [...DEVICE, "models"]],
   [new Caption(at("caption")), ["captions"]],
   ...optional.map((panel) => [panel, panel.needs ?? []]),
-  [{ update: (now) => map.isPast || map.update(now) }, ["objects", "observers", "places", "zones", "halls", "scanned", "states", "agreement", "commands", "resources", "links", "running", "seconds"]],
+  [{ update: (now) => map.isPast || map.update(now) }, ["objects", "observers", "places", "zones", "halls", "scanned", "searched", "states", "agreement", "commands", "resources", "links", "running", "seconds"]],
   [new Mesh(at("mesh"), showDevice), ["states", "links", "seconds"]],
   [new Latency(at("latency")), ["seconds"]],
   [new Obstacles(at("obstacles")), ["obstacles"]],
@@ -114,7 +114,7 @@ function onEnter(reader) {
   readings.records = chosen.records = reader.records;
   at("place").replaceChildren(h("b", { text: fleet.reader.site }), " as seen by ", h("b", { text: reader.device }));
   const kill = reader.drills.includes("kill") && h("button", { text: "Kill a device…", onclick: () => sheet.showKill() });
-  const cut = reader.drills.includes("cut the network") && h("button", { text: "Cut the network", title: "For ten seconds", onclick: once(() => sheet.drill("cut the network")) });
+  const cut = reader.drills.includes("cut the network") && h("button", { id: "cut", text: "Cut the network", title: "For ten seconds", onclick: once(() => sheet.drill("cut the network")) });
   const publish = reader.acts && h("button", { text: "Publish…", onclick: () => sheet.showPublish() });
   at("actions").replaceChildren(...[kill, cut, publish].filter(Boolean));
   const who = [reader.login && `logged in as ${reader.login}`, !reader.acts && "read only"].filter(Boolean).join(", ");

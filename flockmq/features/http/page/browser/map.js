@@ -1,15 +1,15 @@
 // The map's panel: the drawing above its floor plan, and beside it the same in words.
 
 import { Surface, moves } from "./canvas.js";
-import { byName, count, fill, h, leftOut, names, rounded, show, showOptions, sign, tally, whole, write, writeAll, writeProse } from "./dom.js";
+import { byName, count, fill, h, leftOut, names, rounded, show, showOptions, sign, span, svg, tally, whole, write, writeAll, writeProse } from "./dom.js";
 import { STATES } from "./fleet.js";
 import { Floor, deviceOf, zoneWords } from "./floor.js";
-import { resultOf } from "./panels.js";
 import { Scene } from "./scene.js";
+import { CAMERA, CLASSES_MAX, ROBOT, STRIKE, symbolOf } from "./symbols.js";
 import { Viewport } from "./viewport.js";
 
 const REACH = 24; // pixels from a mark within which a click or a finger means it
-const KINDS_LISTED = 50;
+const GESTURES = "Zoom: pinch, Ctrl+scroll, + and −. Pan: drag or arrow keys.";
 const SETTLED_MS = 250; // with reduced motion, the map is drawn for a time at which all gliding has ended
 
 export class FloorMap extends Surface {
@@ -61,7 +61,7 @@ export class FloorMap extends Surface {
 
   update(fleet, wanted = this.frames.value) {
     this.fleet = fleet;
-    const records = [fleet.objects, fleet.observers, fleet.places, fleet.zones, fleet.halls].flatMap((section) => [...section.values()]);
+    const records = [fleet.objects, fleet.observers, fleet.places, fleet.zones, fleet.halls, fleet.searched].flatMap((section) => [...section.values()]);
     const frames = [...new Set([this.plan?.frame, ...[...new Set(records.map(({ frame }) => frame))].sort(), this.floor?.frame])].filter(Boolean);
     if (!frames.length) return;
     this.section.hidden = false;
@@ -149,21 +149,20 @@ export class FloorMap extends Surface {
       return { title: name, model: inferring.get(name), ...(this.noteOn(name) ?? { text: observes || sees ? `${floor.isScanned ? "sees" : "reports"} ${count(sees, "object")}` : floor.places.has(name) ? "reports nothing" : "not on this map" }) };
     }, this.onDevice);
     this.list("zones", [...floor.zones.keys()].sort(byName), (name) => ({ title: name, text: zoneWords(floor.zones.get(name)) }));
-    const claimed = new Map(objects.filter(({ holder }) => holder).map((object) => [object.holder, object]));
-    this.list("claims", [...claimed.keys()].sort(byName), (holder) => {
-      const { kind, label, name } = claimed.get(holder);
-      return { title: holder, text: `${kind} ${label ?? name}` };
-    });
-    this.countKinds();
-    this.fitLegend();
+    const claimed = new Map(objects.filter(({ holder }) => holder).map(({ holder, kind, label, name }) => [holder, `${kind} ${label ?? name}`]));
+    for (const { name, searches } of floor.places.values()) if (searches) claimed.set(name, "ground to search");
+    this.list("claims", [...claimed.keys()].sort(byName), (holder) => ({ title: holder, text: claimed.get(holder) }));
+    const kinds = [...floor.classes.keys()].slice(0, CLASSES_MAX).sort(byName);
+    this.countKinds(kinds);
+    this.countLeft();
+    this.fitLegend(kinds, objects, claimed.size);
     fill(this.part("picked"), ...this.details());
   }
 
   /** List the number of objects of each kind. Each click on a kind chooses its next object. */
-  countKinds() {
-    const all = () => [...this.floor.seen, ...this.floor.remembered];
-    const of = (wanted) => all().filter(({ kind }) => kind === wanted);
-    this.list("objects", [...new Set(all().map(({ kind }) => kind))].slice(0, KINDS_LISTED).sort(byName), (kind) => {
+  countKinds(kinds) {
+    const of = (kind) => this.floor.classes.get(kind) ?? [];
+    this.list("objects", kinds, (kind) => {
       const objects = of(kind);
       const who = [...new Set(objects.flatMap(({ observers }) => observers.map(deviceOf)))].sort(byName);
       const unseen = objects.filter(({ observers }) => !observers.length).length;
@@ -175,27 +174,39 @@ export class FloorMap extends Surface {
     });
   }
 
-  /** Name in the legend only what the map has. */
-  fitLegend() {
-    const { seen, remembered, hall, links } = this.floor;
+  /** List how much is left of the ground, and of each class of targets. */
+  countLeft() {
+    const { hasJob, wanted, classes, searched } = this.floor;
+    this.list("left", [...(searched ? [null] : []), ...(hasJob ? [...wanted].sort(byName) : [])], (kind) => {
+      if (kind == null) return { title: "ground", text: `${searched.percent} % left`, why: `not searched in the last ${span(1000 * searched.seconds)}` };
+      const all = (classes.get(kind) ?? []).filter((object) => !this.floor.isUnconfirmed(object));
+      const [claimed, dismissed] = ["holder", "dismissed"].map((key) => all.filter((object) => object[key]).length);
+      const text = [`${whole(all.length - dismissed)} left`, claimed && `${claimed} claimed`, dismissed && `${whole(dismissed)} dismissed`];
+      return { title: kind, text: text.filter(Boolean).join("; ") };
+    });
+  }
+
+  /** Name in the legend only what the map has. An entry has a symbol, or else a style of its name in style.css. */
+  fitLegend(kinds, objects, claims) {
+    const { remembered, hall, links, isScanned, searched } = this.floor;
     const [places, observers] = [[...this.floor.places.values()], [...this.floor.observers.values()]];
-    const kinds = new Set(seen.map(({ kind }) => kind));
-    const things = [...kinds].filter((kind) => kind !== "person");
-    const has = {
-      person: kinds.has("person"),
-      thing: things.length,
-      remembered: remembered.length,
-      fixed: places.some(({ fixed }) => fixed),
-      robot: places.some(({ fixed }) => !fixed),
-      solid: hall.shelves.length,
-      claim: [...seen, ...remembered].some(({ holder }) => holder),
-      link: links.some(([, , state]) => state === "up"),
-      broken: links.some(([, , state]) => state === "down"),
-      watched: observers.some(({ outline }) => outline.length),
-      unwatched: this.floor.isScanned,
-    };
-    for (const [name, isThere] of Object.entries(has)) this.part(`legend .${name}`).hidden = !isThere;
-    write(this.part("thing span"), things.length === 1 ? things[0] : "other object");
+    const entries = [
+      ...kinds.map((kind) => [kind, symbolOf(kind)]),
+      remembered.length && ["remembered"],
+      objects.some(({ dismissed }) => dismissed) && ["dismissed", STRIKE],
+      places.some(({ fixed }) => fixed) && ["device", CAMERA],
+      places.some(({ fixed }) => !fixed) && ["robot", ROBOT],
+      hall.shelves.length && ["solid"],
+      claims && ["claim"],
+      links.some(([, , state]) => state === "up") && ["link"],
+      links.some(([, , state]) => state === "down") && ["broken link"],
+      searched && ["searched"],
+      observers.some(({ outline }) => outline.length) && ["watched"],
+      isScanned && ["unwatched"],
+    ];
+    const icon = ({ shape, colour }) => svg("svg", { viewBox: "-1.9 -1.9 3.8 3.8" }, svg("polygon", { points: shape, fill: `var(--${colour})` }));
+    const items = entries.filter(Boolean).map(([name, symbol]) => h("li", { class: !symbol && name }, symbol ? icon(symbol) : h("i"), name));
+    fill(this.part("legend"), ...items, h("li", { id: "gestures", text: GESTURES }));
   }
 
   /** Fill one of the lists. `row(name)` returns `{title, text, why, model, isBad, isHeld, isCurrent}`; with `onChoose`, the titles are buttons. */
@@ -217,12 +228,13 @@ export class FloorMap extends Surface {
     if (this.chosen == null) return [];
     const object = this.floor.objects.get(this.chosen);
     if (!object) return [h("span", { text: "That object is no longer on the map." })];
-    const { kind, name, label, position, velocity, error, observers, holder } = object;
+    const { kind, name, label, position, velocity, error, observers, holder, radius, dismissed } = object;
     const isTracked = !label || observers.some((each) => this.floor.observers.has(each)); // a report has no error or speed
     const who = observers.length ? `${isTracked ? "seen" : "reported"} by ${names(observers, 12)}` : "remembered: nobody sees it now";
     const [x, y, speed] = [...position, Math.hypot(...velocity)].map((number) => rounded(number, 10));
     const estimate = isTracked ? `, ± ${rounded(error, 1)} m; ${speed} m/s` : "";
-    return [h("b", { text: `${kind} ${label ?? name}` }), h("span", { text: holder ? `${who}; claimed by ${holder}` : who }), h("small", { text: `x ${x} m, y ${y} m${estimate}` })];
+    const state = [who, holder && `claimed by ${holder}`, dismissed && "dismissed"].filter(Boolean).join("; ");
+    return [h("b", { text: `${kind} ${label ?? name}` }), h("span", { text: state }), h("small", { text: `x ${x} m, y ${y} m${estimate}${radius ? `; radius ${rounded(radius, 1)} m` : ""}` })];
   }
 }
 
@@ -236,7 +248,7 @@ function idsOf(objects) {
 /** Return the versions that a device runs, and its newest result. */
 function modelWords(device) {
   const versions = device.models.map(({ name, running }) => `${name} ${running ? `version ${running}` : "is not running"}`);
-  return [names(versions, 2), resultOf(device)].filter(Boolean).join("\n");
+  return [names(versions, 2), device.result].filter(Boolean).join("\n");
 }
 
 /** The caption that a demo publishes. */

@@ -2,6 +2,7 @@
 
 import { Surface, nice } from "./canvas.js";
 import { byName, count, leftOut, tally, whole } from "./dom.js";
+import { symbolOf } from "./symbols.js";
 
 const DEGREES = {
   north: 0, n: 0, ahead: 0, front: 0, centre: 0, center: 0, middle: 0, ne: 45, east: 90, e: 90, right: 90, se: 135,
@@ -43,7 +44,6 @@ export class Obstacles extends Surface {
       if (!fleet.states.has(name)) this.known.delete(name);
       else if (!around.has(name)) around.set(name, []);
     }
-    this.kinds = [...new Set(kinds)].sort();
     this.around = [...around].sort(([a], [b]) => byName(a, b));
     this.placed = [...frames].sort(([, a], [, b]) => b.length - a.length);
     const distances = this.around.flatMap(([, all]) => all.map(({ metres }) => metres));
@@ -123,13 +123,9 @@ export class Obstacles extends Surface {
     this.write(`${frame || "map"}, squares of ${step} m`, across, top + height - 12);
   }
 
-  /** Draw one obstacle; its shape shows its kind. */
   mark(x, y, kind) {
-    const shape = this.kinds.indexOf(kind) % 3;
-    if (shape === 0) this.disc(x, y, 3.5);
-    else if (shape === 1) this.rectangle([x - 3.2, y - 3.2, 6.4, 6.4]);
-    else this.polygon([[x, y - 4.5], [x + 4.3, y + 3.2], [x - 4.3, y + 3.2]]);
-    this.stroke(this.colours.panel, 2).fill(this.colours[["accent", "note", "bad"][shape]]);
+    const { shape, colour } = symbolOf(kind);
+    this.outline(shape, [x, y], 3.5).stroke(this.colours.panel, 2).fill(this.colours[colour]);
   }
 }
 

@@ -7,23 +7,15 @@ const ROWS_MAX = 250;
 const RECENT_S = 60; // for how long an inference's duration is shown, as in the table of devices
 const STEPS = { runs: ["up", "running"], waits: ["unheard", "waiting"], failed: ["lost", "not running"] };
 
-/** Return the processor and the library that the name of a runtime stands for. */
-function processorOf(runtime) {
-  if (runtime.includes("edgetpu")) return "Edge TPU";
-  const known = { ai_edge_litert: "CPU, LiteRT", tflite_runtime: "CPU, TFLite Runtime", onnxruntime: "CPU, ONNX Runtime" };
-  return known[runtime] ?? runtime.replace("onnxruntime on a GPU", "GPU, ONNX Runtime");
-}
-
 /** Return each model of a device as `{title, status, runsOn, ms}`, that of `[model]` first. A file has no status. */
-export function modelsOf({ models, others = [], runtime = "", accelerators = [], decision }) {
+export function modelsOf({ models, others = [], runsOn, decision }) {
   const titleOf = ({ name, running }) => `${name} ${running ?? "–"}`;
-  const runsOn = [...new Set([processorOf(runtime), ...(others.length ? [] : accelerators)])].filter(Boolean).join(", ");
   const own = models.filter(({ name }) => !others.some(([other]) => other === name));
   return [
     ...own.map((status) => ({ title: titleOf(status), status, runsOn, ms: decision })),
-    ...others.map(([name, itsRuntime, helper, ms]) => {
+    ...others.map(([name, where, ms]) => {
       const status = models.find((model) => model.name === name);
-      return { title: status ? titleOf(status) : name, status, runsOn: helper ?? processorOf(itsRuntime), ms: ms ?? (own.length ? null : decision) };
+      return { title: status ? titleOf(status) : name, status, runsOn: where, ms: ms ?? (own.length ? null : decision) };
     }),
   ];
 }
@@ -39,9 +31,6 @@ export const stateOf = ({ state, since }) => `${STATES[state]}${since != null ? 
 
 /** Return why a device's robot does not drive, if so. */
 export const heldWords = ({ held }) => held && [held.text, held.why].filter(Boolean).join(": ");
-
-/** Return a device's newest result. That of a robot without a permit is no speed at which it drives. */
-export const resultOf = ({ held, result }) => (held?.lacksPermit && result ? `not in use: ${result}` : result);
 
 export class Devices {
   constructor(section, onChoose) {
@@ -71,7 +60,7 @@ export class Devices {
         isUp && device.cpu != null ? `${device.cpu} %` : "",
         isUp && device.mb ? `${whole(device.mb)} MB` : "",
         isUp ? String(device.links) : "",
-        resultOf(device),
+        device.result,
       ];
       writeProse(row.cells[1], values[0]);
       writeAll(row.cells, values.slice(1), 2);

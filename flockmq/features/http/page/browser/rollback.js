@@ -1,8 +1,8 @@
 // The sheet's content for rolling a model back: the target, the confirmation, and what the devices then do.
 
 import { once, report } from "./actions.js";
-import { count, h, prose } from "./dom.js";
-import { ask } from "./feed.js";
+import { count, h, names, prose } from "./dom.js";
+import { ask, order } from "./feed.js";
 
 const ROLLBACK_MS = 600_000; // the device first uploads missing files, which takes long over a weak radio link
 
@@ -14,14 +14,10 @@ export function rollback(fleet, model) {
   let published = null;
 
   async function publish(to) {
-    try {
-      const text = await ask("rollback", { model, version, to }, ROLLBACK_MS);
-      published = to;
-      offer.replaceChildren();
-      return `${text}.`;
-    } catch (error) {
-      throw new Error(error.status ? `The rollback has failed: ${error.message}` : `${error.message} The rollback may continue; its outcome will be under Events.`);
-    }
+    const text = await order("rollback", { model, version, to }, ROLLBACK_MS);
+    published = to;
+    offer.replaceChildren();
+    return `${text}.`;
   }
 
   report(result, "Looking for the previous version…", async () => {
@@ -32,15 +28,15 @@ export function rollback(fleet, model) {
     offer.append(h("p", { text: `All devices will go back from version ${version} to version ${to}.` }), h("button", { class: "danger", text: `Roll back to version ${to}`, onclick }));
     return "";
   });
-  return () => [h("h2", { text: `Roll back ${model} ${version}` }), offer, result, ...(published ? progress(rollout()?.devices ?? [], published) : [])];
+  return () => [h("h2", { text: `Roll back ${model} ${version}` }), offer, result, ...(published ? progress(rollout()?.devices ?? [], published, [...fleet.inState("lost"), ...fleet.inState("stopped")]) : [])];
 }
 
 /** Say how many devices run a version, and why others have refused it. */
-function progress(devices, version) {
+function progress(devices, version, off) {
   const runs = devices.filter(({ running }) => running === version);
   const failed = devices.filter((device) => device.step === "failed" && device.version === version);
   return [
-    h("p", { text: `Version ${version} runs on ${runs.length} of ${count(devices.length, "device")}.` }),
+    h("p", { text: `Version ${version} runs on ${runs.length} of ${count(devices.length, "device")}.${off.length ? ` Out of reach: ${names(off)}.` : ""}` }),
     ...failed.map(({ device, state, reason }) => h("output", { class: "bad" }, ...prose(`${device}: ${state}. ${reason}`))),
   ];
 }

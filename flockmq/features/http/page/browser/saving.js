@@ -2,14 +2,14 @@
 
 import { once, report } from "./actions.js";
 import { h } from "./dom.js";
-import { ask } from "./feed.js";
+import { order } from "./feed.js";
 
 const SAVE_MS = 30_000; // the device waits for its own report, and then for the acknowledgement
 
 /** Save a change, and show the outcome in `result`. */
 export function save(change, result) {
   return report(result, "Saving…", async () => {
-    const { name, counter } = await ask("save", change, SAVE_MS);
+    const { name, counter } = await order("save", change, SAVE_MS);
     return `Saved as version ${counter} of ${name}.`;
   });
 }
@@ -27,7 +27,7 @@ export function zoneForm(device) {
       return send(corners.value); // the device says how corners are written
     }
   });
-  const button = (text, value) => h("button", { type: "button", text, onclick: once(() => send(value)) });
+  const button = (text, value) => h("button", { type: "button", text, onclick: once(() => confirm("Delete the saved corners of this zone?") && send(value)) });
   return h("form", { onsubmit }, h("label", {}, "Zone", name), h("label", {}, "Corners in metres", corners),
     h("div", { class: "buttons" }, h("button", { class: "main", text: "Save" }), button("Remove", []), button("Use device.toml", null)), result);
 }

@@ -1,7 +1,8 @@
-// Draws one moment of a floor. Colours and shapes are those of the map's legend in style.css.
+// Draws one moment of a floor. `symbols.js` has the marks, and style.css the rest of the legend.
 
 import { nice } from "./canvas.js";
 import { TRAIL_MS, bounds, deviceOf, zoneWords } from "./floor.js";
+import { CAMERA, ROBOT, STRIKE, pairs, symbolOf } from "./symbols.js";
 
 const HATCH = 9; // pixels between the lines on unwatched ground
 const CROWD = 150; // with more objects than this in view, they are small and have no trails
@@ -52,15 +53,18 @@ export class Scene {
     const people = seen.filter(({ kind }) => kind === "person");
     const small = Math.min(Math.max(this.scale * 0.25, 0.5), this.unit);
     if (floor.isScanned) this.drawGround();
+    if (floor.searched) this.drawSearched(floor.searched);
     this.drawHall();
+    for (const item of [...floor.objects.values(), ...floor.places.values()]) if (item.radius) this.drawSize(item);
     this.drawLinks();
-    for (const object of [...floor.seen, ...floor.remembered]) if (floor.places.has(object.holder)) this.drawClaim(object);
+    for (const object of floor.objects.values()) if (floor.places.has(object.holder)) this.drawClaim(object);
+    for (const place of floor.places.values()) if (place.searches) this.drawSearch(place);
     if (remembered.length > CROWD) this.drawStock(remembered, small);
     else for (const object of remembered) this.drawObject(object, this.unit);
     for (const zone of floor.zones.values()) this.drawZone(zone);
     if (this.chosen) this.drawSightLines(this.chosen);
     if (!isCrowded) for (const object of seen) this.drawTrail(object);
-    for (const object of seen.slice(people.length)) this.drawObject(object, isCrowded ? Math.max(small, 1.5) : this.unit);
+    for (const object of seen.slice(people.length)) this.drawObject(object, isCrowded ? Math.max(small, 1.5) : this.unit / (floor.isUnconfirmed(object) ? 2 : 1));
     for (const place of floor.places.values()) this.drawDevice(place.name, place.glide.at(this.now), place, describe(place.name));
     for (const { name, pose } of floor.observers.values()) {
       const device = deviceOf(name);
@@ -98,12 +102,25 @@ export class Scene {
     context.restore();
   }
 
+  /** Tint the searched ground. Its image has a pixel for each cell, so a hectare is drawn as quickly as a room. */
+  drawSearched(searched) {
+    const { context, colours } = this;
+    if (searched.colour !== colours.accent) Object.assign(searched, { colour: colours.accent, image: imageOf(searched, colours.accent) });
+    Object.assign(context, { globalAlpha: 0.16, imageSmoothingEnabled: false }).drawImage(searched.image, ...this.box(searched.area));
+  }
+
   /** Draw the shelves, which are neither watched nor unwatched, and the walls. */
   drawHall() {
     const { colours, floor } = this;
     const isFine = this.scale > 4; // a thick rim on small shelves would hide the aisles
     for (const outline of floor.hall.shelves) this.trace(outline).fill(colours.panel).fill(colours.strong, 0.5).stroke(colours.soft, isFine ? 1 : 0.5, 0.7);
     if (floor.hall.walls.length) this.trace(floor.hall.walls).stroke(colours.soft, 2);
+  }
+
+  drawSize(item) {
+    const [at, radius] = [this.pixelOf(item), item.radius * this.scale];
+    const colour = this.colourOf(item);
+    if (radius > 2 && this.shows(at, [radius, radius])) this.surface.disc(...at, radius).fill(colour, 0.18).stroke(colour, 1, 0.6);
   }
 
   drawLinks() {
@@ -119,6 +136,13 @@ export class Scene {
     const at = this.pixelOf(object);
     this.surface.disc(...at, this.unit + 6).stroke(this.colours.accent, 2);
     this.surface.path([at, this.pixelOf(this.floor.places.get(object.holder))]).stroke(this.colours.accent, 2);
+  }
+
+  /** Join the ground that a robot has claimed with that robot. */
+  drawSearch(robot) {
+    const [x, y, width, height] = this.box(robot.searches);
+    this.surface.rectangle([x, y, width, height]).stroke(this.colours.accent, 1, 1, [4, 4]);
+    this.surface.path([[x + width / 2, y + height / 2], this.pixelOf(robot)]).stroke(this.colours.accent, 2);
   }
 
   /** Call `paint` with an observer's outline as the path, and with its blind spots protected. */
@@ -153,18 +177,21 @@ export class Scene {
     this.surface.path(...eyes.map((eye) => [this.pixel(eye), this.pixelOf(object)])).stroke(this.colours.accent, 2, 1, [2, 5]);
   }
 
-  /** Draw many remembered objects as pale squares, which is quick enough for thousands. */
+  /** Draw many remembered objects pale, and as squares while no shape could be made out. That is quick for thousands. */
   drawStock(objects, radius) {
     const { context } = this;
-    Object.assign(context, { fillStyle: this.colours.soft, globalAlpha: 0.3 });
-    for (const { name, position } of objects) {
-      const [x, y] = this.pixel(position);
-      context.fillRect(x - radius, y - radius, 2 * radius, 2 * radius);
-      this.targets.push({ x, y, object: name, isMinor: true });
+    for (const [{ shape }, alike] of Map.groupBy(objects, ({ kind, dismissed }) => (dismissed ? STRIKE : symbolOf(kind)))) {
+      Object.assign(context, { fillStyle: this.colourOf(alike[0]), globalAlpha: 0.55 });
+      for (const { name, position, dismissed } of alike) {
+        const [x, y] = this.pixel(position);
+        if (radius < 2.5 && !dismissed) context.fillRect(x - radius, y - radius, 2 * radius, 2 * radius);
+        else this.surface.outline(shape, [x, y], Math.max(radius, 2.5)).context.fill();
+        this.targets.push({ x, y, object: name, isMinor: true });
+      }
     }
   }
 
-  /** Draw a person as a disc and anything else as a square, which is hollow if the object is only remembered. */
+  /** Draw an object's symbol. It is hollow if the object is only remembered, and struck out if it is dismissed. */
   drawObject(object, radius) {
     const { surface, colours } = this;
     const [x, y] = this.pixelOf(object);
@@ -172,14 +199,15 @@ export class Scene {
       surface.disc(x, y, Math.max(2 * object.error * this.scale, radius + 5)); // two standard deviations
       surface.fill(colours.accent, 0.15).stroke(colours.accent, 1.5);
     }
-    if (object.kind === "person") surface.disc(x, y, radius);
-    else surface.rectangle([x - radius, y - radius, 2 * radius, 2 * radius], 2);
-    this.mark(this.colourOf(object), !object.observers.length, radius > 2.5 || object.kind === "person");
+    surface.outline(symbolOf(object.kind).shape, [x, y], radius);
+    this.mark(this.colourOf(object), object.dismissed || !object.observers.length, radius > 2.5 || object.kind === "person");
+    if (object.dismissed) surface.outline(STRIKE.shape, [x, y], radius).fill(colours.soft);
     this.targets.push({ x, y, object: object.name });
   }
 
-  colourOf({ kind }) {
-    return kind === "person" ? this.colours.accent : this.colours.soft;
+  /** Return the colour of an object or a robot. */
+  colourOf({ kind, dismissed }) {
+    return this.colours[dismissed ? "strong" : (kind == null ? ROBOT : symbolOf(kind)).colour];
   }
 
   drawTrail(object) {
@@ -201,13 +229,13 @@ export class Scene {
     const { context, colours } = this;
     const unit = Math.max(this.unit, 4);
     const [x, y] = this.pixel([east, north]);
-    const shape = fixed ? [-1, -0.75, 0.45, -0.75, 0.45, -0.25, 1.3, -0.75, 1.3, 0.75, 0.45, 0.25, 0.45, 0.75, -1, 0.75] : [1.9, 0, -1.3, 1.35, -0.6, 0, -1.3, -1.35];
+    const { shape, colour } = fixed ? CAMERA : ROBOT;
     context.save();
     context.translate(x, y);
     context.rotate(-Math.atan2(sin, cos));
-    this.surface.polygon(pairs(shape).map((point) => point.map((each) => each * unit)));
+    this.surface.outline(shape, [0, 0], unit);
     const alarm = note?.isBad ? colours.bad : note?.isHeld ? colours.note : null;
-    this.mark(alarm ?? (fixed ? colours.text : colours.good), isOld);
+    this.mark(alarm ?? colours[colour], isOld);
     context.restore();
     const lines = [[name, colours.text, 600]];
     if (note) lines.push([note.text, alarm ?? colours.good, 600]);
@@ -278,8 +306,17 @@ export class Scene {
   }
 }
 
-/** Return a list of x and y as a list of `[x, y]`. */
-const pairs = (numbers) => Array.from({ length: numbers.length / 2 }, (_, at) => numbers.slice(2 * at, 2 * at + 2));
+/** Return an image of a grid, with the cells whose bits are set in a colour. The bits begin in the south-west. */
+function imageOf({ columns, rows, bits }, colour) {
+  const [bytes, pixels, image] = [atob(bits), new ImageData(columns, rows), new OffscreenCanvas(columns, rows)];
+  for (let at = 0; at < columns * rows; at++) {
+    if (bytes.charCodeAt(at >> 3) & (128 >> (at & 7))) pixels.data[4 * ((rows - 1 - Math.floor(at / columns)) * columns + (at % columns)) + 3] = 255;
+  }
+  const context = image.getContext("2d");
+  context.putImageData(pixels, 0, 0);
+  Object.assign(context, { globalCompositeOperation: "source-in", fillStyle: colour }).fillRect(0, 0, columns, rows);
+  return image;
+}
 
 const shortened = (text, most) => (text.length > most ? `${text.slice(0, most - 1)}…` : text);
 

@@ -2,7 +2,7 @@
 
 import { once, report } from "./actions.js";
 import { ago, byName, duration, fill, h, prose, rounded, span, term, whole } from "./dom.js";
-import { ask } from "./feed.js";
+import { order } from "./feed.js";
 import { History } from "./history.js";
 import { heldWords, modelsOf, role, stateOf } from "./panels.js";
 import { nameOf, textOf } from "./readings.js";
@@ -110,7 +110,7 @@ export class Sheet {
   offerRelease(name) {
     const result = h("output", { role: "status" });
     const run = once(() => report(result, `Asking ${name}…`, async () => {
-      const answer = await ask("release", { device: name });
+      const answer = await order("release", { device: name });
       return `${name} is released.${answer ? ` ${answer.kept}.` : ""}`;
     }));
     this.open(() => [
@@ -169,10 +169,11 @@ export class Sheet {
       retained: h("input", { type: "checkbox", name: "retained", checked: isRetained }),
     };
     fields.payload.value = payload;
+    const unedited = fields.payload.value; // a text area turns CRLF into LF
     const result = h("output", { role: "status" });
     const send = once(() => report(result, "Publishing…", async () => {
       const { topic: to, payload: text, qos, retained } = fields;
-      await ask("publish", { topic: to.value, payload: text.value, qos: Number(qos.value), retained: retained.checked });
+      await order("publish", { topic: to.value, payload: text.value === unedited ? payload : text.value, qos: Number(qos.value), retained: retained.checked });
       return "Published, and stored by the device.";
     }));
     this.open(() => [
@@ -186,13 +187,16 @@ export class Sheet {
     (topic ? fields.payload : fields.topic).focus();
   }
 
-  async drill(drill, subject = "") {
-    try {
-      await ask("drill", { drill, subject });
-      this.dialog.close();
-    } catch (error) {
-      this.open(() => [h("h2", { text: "This did not work" }), h("p", {}, ...prose(error.message))]);
-    }
+  /** Ask the demo for a fault. The sheet closes when that shows. */
+  drill(drill, subject = "") {
+    const result = h("output", { role: "status" });
+    const up = this.fleet.inState("up");
+    this.open(() => {
+      const isDone = document.body.matches(".old") || up.some((name) => this.fleet.states.get(name) === "lost");
+      if (isDone && result.matches(".good")) this.dialog.close();
+      return [h("h2", { text: `Request: ${drill} ${subject}` }), result];
+    }, { isLive: true });
+    return report(result, "Asking…", () => order("drill", { drill, subject }).then(() => "Waiting for the demo, which finishes its current step first."));
   }
 }
 

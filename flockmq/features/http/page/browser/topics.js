@@ -118,20 +118,21 @@ export class Topics extends Searchable {
     const [topic, askedAt] = [this.topic, Date.now()];
     const value = await ask("value", { topic, whole: this.isWhole });
     if (topic !== this.topic) return;
-    const selection = getSelection(); // a value that is being read or copied stays, and its age counts on
-    if (!selection.isCollapsed && this.shown?.text.contains(selection.anchorNode)) return;
     const content = value?.text ?? value?.hex;
     if (this.shown?.topic !== topic) this.frame(topic);
     const { about, text, rest } = this.shown;
+    const selection = getSelection(); // a value that is being read or copied stays
+    if (!selection.isCollapsed && text.contains(selection.anchorNode) && content !== this.shown.content) return write(about, "This value has changed. Clear the selection to see it.");
     if (!value) {
       write(about, "This topic has no value any more.");
       write(text, "");
+      this.shown.content = null;
       rest.hidden = true;
       return;
     }
     const when = h("span");
     writeAge(when, value.age == null ? null : askedAt - value.age, "before the dashboard was opened");
-    about.replaceChildren([bytes(value.bytes), sender(value)].filter(Boolean).join(" · "), " · ", when, value.retained ? " · retained" : "");
+    about.replaceChildren([bytes(value.bytes), sender(value)].filter(Boolean).join(" · "), " · ", when, value.retained ? " · retained" : value.stillRetained ? ` · still retained: ${value.stillRetained}` : "");
     if (this.shown.content !== content) {
       this.shown.content = content;
       write(text, value.text == null ? hexadecimal(content) : readable(content));

@@ -26,6 +26,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     repeating,
     scan,
 )
+from tests.agent.fleet.stop_signal.robots import with_permit
 from tests.broker.optional.bridge.certificates import Authority
 from tests.broker.server.clients.harness import connect_packet
 from tests.support.waiting import until
@@ -86,7 +87,7 @@ async def test_messages_that_a_plugin_restores_come_first_and_stay_until_acknowl
 
 @pytest.mark.slow
 async def test_returning_motor_gets_the_fallback_that_it_has_missed(tmp_path):
-    async with device_with(tmp_path, **ROBOT) as robot:
+    async with with_permit(device_with(tmp_path, **ROBOT)) as robot:
         async with (
             client_at(robot, "speed", **WORKER) as motor,
             repeating(motor, lambda: pose("a") + scan()),

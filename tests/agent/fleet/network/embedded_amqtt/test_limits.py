@@ -25,6 +25,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     repeating,
     scan,
 )
+from tests.agent.fleet.stop_signal.robots import with_permit
 from tests.support.waiting import DEADLINE_S, until
 
 PICTURE = bytes(200_000)
@@ -74,7 +75,7 @@ async def test_silent_client_is_closed_with_its_will_and_a_pinging_one_stays(tmp
 @pytest.mark.parametrize("qos", [0, 1])
 async def test_hung_subscriber_takes_bounded_memory_and_delays_no_command(tmp_path, qos, seconds):
     async with (
-        device_with(tmp_path, **ROBOT) as device,
+        with_permit(device_with(tmp_path, **ROBOT)) as device,
         client_at(device, "#", qos, reads=False),
         client_at(device, "speed", reads=False) as motor,
         client_at(device) as eye,
@@ -150,7 +151,7 @@ async def test_log_is_bounded_and_has_no_tracebacks(tmp_path, caplog):
 async def test_blocking_plugin_stalls_nobody_until_its_queue_is_full_and_misses_nothing(tmp_path):
     text = configured({ANONYMOUS: {}, f"{__name__}.Blocker": {}})
     async with (
-        device_with(tmp_path, text=text, **ROBOT) as device,
+        with_permit(device_with(tmp_path, text=text, **ROBOT)) as device,
         client_at(device, "speed") as motor,
         client_at(device, "fleet") as watcher,
         client_at(device) as eye,

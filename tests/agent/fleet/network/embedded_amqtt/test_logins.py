@@ -181,7 +181,6 @@ async def test_clean_login_drops_the_old_session(tmp_path, table):
             assert not device.node.demand.has_subscribers("t")
 
 
-@pytest.mark.interpreted
 async def test_connected_clients_of_amqtt_leave_room_for_absent_ones(tmp_path):
     async with node_with(tmp_path) as device:
         router = device.node.clients.router

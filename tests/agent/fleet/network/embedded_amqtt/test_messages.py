@@ -23,6 +23,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     repeating,
     scan,
 )
+from tests.agent.fleet.stop_signal.robots import with_permit
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
@@ -114,7 +115,7 @@ async def test_late_subscriber_gets_current_obstacles(tmp_path):
 @pytest.mark.slow
 async def test_command_has_its_fallback_and_one_writer(tmp_path):
     async with contextlib.AsyncExitStack() as stack:
-        robot = await stack.enter_async_context(device_with(tmp_path, **ROBOT))
+        robot = await stack.enter_async_context(with_permit(device_with(tmp_path, **ROBOT)))
         await asyncio.sleep(1)
         motor = await stack.enter_async_context(client_at(robot, "speed"))
         will = "speed", b"9", 1, True
@@ -251,7 +252,7 @@ async def test_qos_and_retain_of_filters_keep_their_effect(tmp_path):
 @pytest.mark.slow
 async def test_rate_limit_delays_qos_1_drops_qos_0_and_spares_commands_and_own_messages(tmp_path):
     async with (
-        device_with(tmp_path, amqtt={"messages_s": 5}, **ROBOT) as device,
+        with_permit(device_with(tmp_path, amqtt={"messages_s": 5}, **ROBOT)) as device,
         client_at(device, "+") as client,
         repeating(client, lambda: pose("a") + scan()),
     ):

@@ -23,6 +23,7 @@ from tests.agent.fleet.network.embedded_amqtt.devices import (
     repeating,
     scan,
 )
+from tests.agent.fleet.stop_signal.robots import with_permit
 from tests.agent.models.devices import JUNCTION
 from tests.agent.models.follow import good
 from tests.broker.optional.bridge.brokers import Cable
@@ -67,7 +68,7 @@ async def test_mission_survives_a_split_a_restart_and_a_rollout(tmp_path):
         camera = await enter(device_with(tmp_path, "camera", floor={"pose": [0, 0, 0]}))
         cable = await enter(Cable(camera))
         near = [{"name": "camera", "host": "127.0.0.1", "port": cable.port}]
-        robot = await enter(device_with(tmp_path, "robot", neighbour=near, **ROBOT))
+        robot = await enter(with_permit(device_with(tmp_path, "robot", neighbour=near, **ROBOT)))
         desk_tables = {"neighbour": [{"name": "robot", "host": "127.0.0.1", "port": robot.port}]}
         desk = await enter(device_with(tmp_path, "desk", model=MODEL, **desk_tables))
         people = []

@@ -513,7 +513,6 @@ async def test_table_of_subscriptions_keeps_those_of_other_clients(tmp_path):
         assert [each.client_id for each, _ in table["t"]] == ["worker"]
 
 
-@pytest.mark.interpreted
 async def test_plugins_that_are_behind_slow_clients_down_and_miss_no_reliable_message(
     tmp_path, monkeypatch
 ):

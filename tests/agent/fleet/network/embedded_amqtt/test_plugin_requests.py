@@ -67,7 +67,6 @@ async def test_message_keeps_its_qos_is_not_retained_and_an_invalid_one_is_count
         assert not Asker.context.retained_messages
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("qos", "refusal", "arrives"), [(1, Refused, True), (0, Refused, False), (1, TooLong, False)]
 )

@@ -27,7 +27,6 @@ async def test_one_id_serves_a_client_at_each_port(tmp_path, clean):
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize(("table", "follows"), [({}, False), (GUARDED, True)])
 async def test_session_follows_its_client_to_another_device_only_if_guarded(
     tmp_path, monkeypatch, table, follows

@@ -116,7 +116,6 @@ async def test_out_with_retain_keeps_the_last_message_without_a_subscriber(tmp_p
         assert Values.table["t"].data == b"2"
 
 
-@pytest.mark.interpreted
 async def test_message_too_large_for_the_fleet_deletes_only_a_value_that_it_replaces(
     tmp_path, monkeypatch
 ):
@@ -139,7 +138,6 @@ async def test_message_too_large_for_the_fleet_deletes_only_a_value_that_it_repl
         assert device.counters.unfit == 2
 
 
-@pytest.mark.interpreted
 async def test_private_value_without_room_is_delivered_and_counted(tmp_path, monkeypatch):
     monkeypatch.setattr(private_values, "BYTES_MAX", 1_000)
     async with (

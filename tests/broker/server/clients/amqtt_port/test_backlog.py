@@ -10,7 +10,7 @@ from flockmq_broker.server.clients.amqtt_port.rules import ForwardingFilter, For
 from flockmq_broker.storage.delivery_log.entry import LogEntry
 from tests.broker.node.fleet import start
 
-pytestmark = [pytest.mark.virtual_time, pytest.mark.interpreted]
+pytestmark = pytest.mark.virtual_time
 
 OUT = [
     ForwardingFilter("kept", 0, keep_s=60),

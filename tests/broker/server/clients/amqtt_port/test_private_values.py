@@ -8,8 +8,6 @@ from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.server.clients.amqtt_port import private_values
 from flockmq_broker.server.clients.amqtt_port.private_values import PrivateValues, Value
 
-pytestmark = pytest.mark.interpreted
-
 SECOND = 1_000 << LOGICAL_BITS
 
 

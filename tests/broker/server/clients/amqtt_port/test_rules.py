@@ -161,7 +161,6 @@ async def test_closed_rules_ask_no_more():
     assert not user.questions
 
 
-@pytest.mark.interpreted
 @pytest.mark.virtual_time
 async def test_older_half_of_too_many_decisions_is_forgotten(monkeypatch):
     monkeypatch.setattr(module, "_DECISIONS_MAX", 6)

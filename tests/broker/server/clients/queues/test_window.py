@@ -59,14 +59,12 @@ def run_client(window, monkeypatch, seconds_each, messages=3_000):
 @pytest.mark.parametrize(
     ("seconds_each", "least", "most"), [(0.5, 20, 20), (0.01, 90, 110), (0.0001, 1024, 1024)]
 )
-@pytest.mark.interpreted
 def test_window_holds_what_its_client_handles_in_a_second(monkeypatch, seconds_each, least, most):
     window = InFlightWindow(Limits())
     window.client_connected(None)
     assert least <= run_client(window, monkeypatch, seconds_each) <= most
 
 
-@pytest.mark.interpreted
 def test_window_shrinks_when_its_client_slows_down(monkeypatch):
     window = InFlightWindow(Limits())
     window.client_connected(None)

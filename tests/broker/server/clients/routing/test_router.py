@@ -20,7 +20,7 @@ from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.limits import Limits
 from tests.broker.server.clients.harness import FakeNode
 
-pytestmark = [pytest.mark.virtual_time, pytest.mark.interpreted]
+pytestmark = pytest.mark.virtual_time
 
 
 class Client:

@@ -144,7 +144,6 @@ class World:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
-@pytest.mark.interpreted
 def test_stored_changes_restore_every_session(seed, monkeypatch) -> None:
     # It asks the event loop, and there is none.
     monkeypatch.setattr(TimeSlices, "is_over", lambda _: False)
@@ -162,7 +161,6 @@ def test_stored_changes_restore_every_session(seed, monkeypatch) -> None:
     assert seen > 800
 
 
-@pytest.mark.interpreted
 def test_messages_in_flight_keep_their_order_over_several_restarts(monkeypatch) -> None:
     monkeypatch.setattr(TimeSlices, "is_over", lambda _: False)
     world = World(0)

@@ -304,7 +304,6 @@ async def test_messages_handed_over_by_another_device_must_match_the_filter():
         assert await a.messages() == []
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize("origin_is_wrong", [False, True])
 async def test_message_handed_over_by_a_device_with_another_clock_keeps_its_lifetime(
     monkeypatch, origin_is_wrong
@@ -397,7 +396,6 @@ def test_places_of_other_devices_are_not_computed_again(monkeypatch):
     assert len(asked) == 100
 
 
-@pytest.mark.interpreted
 async def test_device_does_not_claim_a_message_that_it_has_just_left_to_another():
     """Each of the two would wait for the other one for ever."""
     async with running() as node, client(node) as one:

@@ -48,7 +48,6 @@ async def test_value_is_restored_at_once_if_the_system_of_a_silent_client_answer
 
 
 @pytest.mark.slow
-@pytest.mark.interpreted
 async def test_half_open_connection_restores_nothing(probes) -> None:
     async with running() as node:
         async with client(node, "pump", will=WILL) as pump:
@@ -64,7 +63,6 @@ async def test_half_open_connection_restores_nothing(probes) -> None:
         assert node.published[1:] == [(TOPIC, b"offline", 1, True)], "the client's own will"
 
 
-@pytest.mark.interpreted
 async def test_value_that_the_client_has_published_since_is_left_alone(probes) -> None:
     async with running() as node, client(node, "pump", will=WILL) as pump:
         await replace(node)
@@ -83,7 +81,6 @@ async def test_value_that_a_will_has_deleted_is_restored() -> None:
         assert node.published == [(TOPIC, b"online", 1, True)]
 
 
-@pytest.mark.interpreted
 async def test_value_is_restored_once_the_node_has_room(probes) -> None:
     async with running() as node, client(node, "pump", will=WILL) as pump:
         await replace(node)

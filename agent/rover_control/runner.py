@@ -1,0 +1,339 @@
+"""`run`, which connects an `Agent` to its hardware and its device.
+
+One thread reads the connection. It runs none of the user's code, and prints nothing while it is connected, so it always
+hears a stop. It leaves the newest result for the thread that calls `act`. The motors and each sensing method have a
+thread too. No thread polls.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import inspect
+import json
+import math
+import os
+import socket
+import sys
+import threading
+import time
+import traceback
+from collections import deque
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from rover_control.agent import Agent, accepts, check, report_pose, sense_methods
+from rover_control.connection import Address, Connection
+from rover_control.errors import UsageError
+from rover_control.motors import MOTORS_TOPIC, STOP_TOPIC, Motors
+from rover_control.process import Bell, Process, start_thread
+from rover_control.reads import Reads
+from rover_control.report import Message, Report
+from rover_control.result import Result
+from rover_control.steps import Steps
+from rover_control.supervisor import supervise
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+DEVICE_TOPIC: Final = "local/flockmq/device"
+REFUSED_TOPIC: Final = "local/flockmq/refused"
+HEARTBEAT: Final = Message("local/flockmq/agent/driver/heartbeat", is_momentary=True)
+RESTARTING: Final = Message("local/flockmq/agent/driver/restarting")
+"""Tells the device that the connection closes on purpose."""
+HEARTBEAT_S: Final = 0.95
+"""The shortest time between two heartbeats. It is a little less than a second, so that each second has one."""
+LOST_S: Final = 5
+"""After this time without a heartbeat, the device counts the agent as lost."""
+RECONNECT_S: Final = 0.5
+"""The pause between two attempts to connect."""
+NOTICES_MAX: Final = 16
+"""How many lines wait for the next step to print them. The device's status lists the refusals too."""
+NOT_THE_USERS: Final = frozenset({"rover_control", "json", "threading"})
+"""The packages that the traceback of a mistake contains beside the user's code."""
+NOT_LISTENING: Final = (
+    "the agent cannot hear its device; if this lasts, check that the device runs, and that its config file has the "
+    'line swarm = "FOLDER"'
+)
+ACT_HANGS: Final = (
+    "`act` is hanging, so the agent sends no heartbeats; if it needs this long, raise act_timeout_s"
+)
+
+
+def run(agent: type[Agent], *, username: str | None = None, password: str | None = None) -> None:
+    """Run an agent until a signal arrives or something fails, and then stop the motors.
+
+    The hardware is the class `Rover` of real_hardware.py. If that file is missing, or FLOCKMQ_PRETEND is 1, it is that
+    of hardware.py. The program's arguments say how to reach the device:
+
+        agent.py r1 1901    on port 1901, as in `flockmq swarm run` and on a board
+        agent.py r1         through a Unix socket, as in Compose
+        agent.py            on port 1883
+
+    Args:
+        agent: The agent's class.
+        username: The agent's login, if the config file has `[users]`.
+        password: Its password.
+    """
+    name, port, *_ = *sys.argv[1:], "", ""
+    try:
+        if Agent not in getattr(agent, "__mro__", ()):
+            raise UsageError("pass the agent's class to `run`, and derive it from `Agent`")  # noqa: TRY301 - printed below
+        with contextlib.suppress(KeyboardInterrupt):  # Ctrl-C while the hardware is starting
+            hardware = _hardware_class()(name or socket.gethostname())
+            _Runner(agent, hardware, Address(name, port, username, password)).run()
+    except UsageError as error:
+        sys.exit(_one_line(error))
+
+
+def _hardware_class() -> Any:
+    is_real = os.environ.get("FLOCKMQ_PRETEND") != "1" and find_spec("real_hardware")
+    module = importlib.import_module("real_hardware" if is_real else "hardware")
+    if not hasattr(module, "Rover"):
+        raise UsageError(f"{module.__name__}.py needs a class `Rover`")
+    return module.Rover
+
+
+def _one_line(error: Exception) -> str:
+    """Describe an error, with the line of the user's code that has caused it."""
+    text = str(error) if isinstance(error, UsageError) else f"{type(error).__name__}: {error}"
+    for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in NOT_THE_USERS:
+            return f"{Path(frame.f_code.co_filename).name}, line {line}: {text}"
+    return text
+
+
+class _Device(NamedTuple):
+    """The device to which the agent is connected."""
+
+    connection: Connection
+    readings: str
+    """The prefix of its readings' topics."""
+    pose: str
+    """The name of the reading from which it takes the pose."""
+
+
+class _GuardedRover:
+    """The hardware as an agent sees it. Its `drive` and `stop` go to the motor thread, so they bypass no rule."""
+
+    def __init__(self, hardware: object, **methods: Callable[..., None]) -> None:
+        vars(self).update(methods, _guarded_hardware=hardware)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._guarded_hardware, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self._guarded_hardware, name, value)
+
+
+class _Runner:
+    """The threads of one agent."""
+
+    def __init__(self, make_agent: type[Agent], hardware: Any, address: Address) -> None:
+        for method in "drive", "stop":
+            if not callable(getattr(hardware, method, None)):
+                raise UsageError(f"the class `Rover` needs a method `{method}`")
+        hardware.stop()  # the motor thread starts only after the agent's `__init__`, which may be slow or fail
+        self._hardware, self._address = hardware, address
+        self._process = process = Process()
+        self._reads = reads = Reads(hardware, process)
+        self._motors = motors = Motors(
+            hardware, make_agent.timeout_s, process, reads, NOT_LISTENING
+        )
+        self._acting: tuple[int, float] = 0, -math.inf
+        """The thread that calls `act`, and when its result arrived."""
+        self._act_due_at_s = math.inf
+        """When the running `act` counts as hanging."""
+        self._accepted_count = -1
+        """A number of arguments that the hardware's `drive` is known to take."""
+        self._agent = agent = make_agent(
+            _GuardedRover(hardware, drive=self._drive, stop=self._stop)
+        )
+        check(agent)
+        if agent.timeout_s != make_agent.timeout_s:
+            raise UsageError("set timeout_s in the agent's class, not in its `__init__`")
+        senses = sense_methods(agent) | ({"stick": self._steer} if motors.has_joystick else {})
+        self._steps = Steps(agent.step_s, senses, self._locate, self, reads, process)
+        self._device: _Device
+        self._is_connected = threading.Event()
+        self._newest: deque[tuple[bytes, float]] = deque(maxlen=1)
+        """The result that waits for `act`, and when it arrived."""
+        self._has_result = Bell()
+        self._unsent: list[Message] = []
+        """The reports of the present step. No method is called without a connection, so each adds one at most."""
+        self._unsent_lock = threading.Lock()
+        self._notices: deque[tuple[str, str]] = deque(maxlen=NOTICES_MAX)
+        """The arguments for `Process.warn` that the connection's thread has left."""
+        self._heartbeat_at_s = self._healthy_until_s = -math.inf
+
+    def run(self) -> None:
+        """Run until the process ends."""
+        supervise(self._keep_connected, self._process, self._motors, self._reads)
+        # A signal has ended the agent. That is not a crash, unless a watchdog has sent it.
+        if self._is_connected.is_set() and time.monotonic() < self._healthy_until_s:
+            self._device.connection.close(RESTARTING)
+
+    # The connection.
+
+    def _keep_connected(self) -> None:
+        self._steps.start()
+        start_thread(self._run_acts)
+        while not self._process.ends:
+            try:
+                with contextlib.closing(Connection(self._address)) as connection:
+                    try:
+                        self._listen(connection)
+                    finally:
+                        self._motors.on_disconnect()
+                        self._is_connected.clear()
+            except OSError as error:
+                time.sleep(RECONNECT_S)
+                if not self._process.ends:
+                    self._process.warn(f"waiting for the device: {error}")
+
+    def _listen(self, connection: Connection) -> None:
+        def send_report(report: str) -> None:
+            connection.send([Message(MOTORS_TOPIC, report.encode())])
+
+        motors, results = self._motors, ""
+        motors.on_connect(connection.is_open, send_report)
+        motors.note_listening()
+        self._steps.on_connect()
+        connection.subscribe(STOP_TOPIC, REFUSED_TOPIC, DEVICE_TOPIC)
+        while True:
+            messages, has_more = connection.receive(motors.beat_s / 2)
+            for message in messages:
+                if (topic := message.topic) == results:
+                    if not message.retain:  # a retained result may have any age
+                        self._newest.append((message.payload, motors.note_result()))
+                elif topic == STOP_TOPIC:
+                    motors.on_signal(message.payload)
+                elif topic == REFUSED_TOPIC:
+                    self._on_refusal(message.payload)
+                elif topic == DEVICE_TOPIC and not self._is_connected.is_set():
+                    results = self._on_introduction(connection, json.loads(message.payload))
+            if not has_more:
+                motors.note_listening()
+                if self._newest:
+                    self._has_result.ring()
+
+    def _on_introduction(self, connection: Connection, device: dict[str, Any]) -> str:
+        """Begin to work with a device, and return the topic of its model's results."""
+        name, site = device["device"], device["site"]
+        self._notices.append((f"this is {name} of site {site}", ""))
+        results = f"flock/v1/{site}/inference/{name}/{device['model']}" if "model" in device else ""
+        if results:
+            connection.subscribe(results)
+        readings = f"flock/v1/{site}/sensor/{name}"
+        # The device attributes reports to the agent whose heartbeat has come on the same connection.
+        connection.send([] if self._hangs() else [HEARTBEAT])
+        with self._unsent_lock:
+            self._drop_momentary()
+            self._device = _Device(connection, readings, device.get("pose", "pose"))
+        self._is_connected.set()
+        return results
+
+    def _on_refusal(self, payload: bytes) -> None:
+        with contextlib.suppress(ValueError, TypeError, KeyError):
+            refusal = json.loads(payload)
+            text = "; ".join(filter(None, [refusal["reason"], refusal.get("remedy")]))
+            self._notices.append(
+                (f"refused: {refusal['topic']}: {text}", refusal.get("remedy") or text)
+            )
+
+    # The steps' outbox.
+
+    def new_report(self) -> Report:
+        """Wait until the device is connected, and return an empty report."""
+        if not self._is_connected.is_set():
+            self._is_connected.wait()
+        return Report(self._device.readings)
+
+    def add(self, report: Report) -> None:
+        """Keep a report for the next `flush`."""
+        with self._unsent_lock:
+            self._unsent += report.messages
+
+    def flush(self) -> None:
+        """Send the reports in one write. Without a connection, keep what is not momentary for the next one."""
+        with self._unsent_lock:
+            if self._unsent and self._device.connection.send(self._unsent):
+                self._unsent = []
+            else:
+                self._drop_momentary()
+
+    def _drop_momentary(self) -> None:
+        self._unsent = [message for message in self._unsent if not message.is_momentary]
+
+    def end_step(self, report: Report) -> None:
+        """Send the pose with all that is due, and print the notices."""
+        now_s = time.monotonic()
+        if now_s >= self._heartbeat_at_s + HEARTBEAT_S and not self._hangs():
+            self._heartbeat_at_s, self._healthy_until_s = now_s, now_s + LOST_S
+            report.messages.insert(0, HEARTBEAT)
+        self.add(report)
+        self.flush()
+        while self._notices:
+            self._process.warn(*self._notices.popleft())
+        if now_s > self._act_due_at_s:
+            self._process.warn(ACT_HANGS)
+
+    def _hangs(self) -> bool:
+        """Return whether the hardware or `act` is hanging. Missing heartbeats then tell the fleet and the board."""
+        return self._motors.hangs() or time.monotonic() > self._act_due_at_s
+
+    def _locate(self, report: Report) -> None:
+        report_pose(self._agent, report, self._device.pose)
+
+    def _steer(self, report: Report) -> None:
+        stick = self._hardware.stick()
+        self._motors.steer(stick)
+        report.reading("stick", command=stick)  # a recording of it can train a model
+
+    # Results.
+
+    def _run_acts(self) -> None:
+        while True:
+            self._has_result.wait()
+            if self._newest and not self._process.ends:
+                payload, at_s = self._newest.pop()
+                # A model that has not yet heard from a sensor would take the way for clear.
+                if self._motors.is_usable(at_s) and self._steps.have_all_sensed():
+                    self._act(Result(json.loads(payload)), at_s)
+
+    def _act(self, result: Result, at_s: float) -> None:
+        """Call `act`. Its error ends the agent, so that a rollout rejects the version, unless a joystick is needed."""
+        self._acting, report = (threading.get_ident(), at_s), Report(self._device.readings)
+        self._act_due_at_s = time.monotonic() + self._agent.act_timeout_s
+        try:
+            self._agent.act(result, report)
+        except Exception as error:
+            if not self._motors.has_joystick:
+                raise
+            flaw = f"version {result.message.get('version')} cannot drive: {_one_line(error)}"
+            self._motors.drive((), at_s, flaw)
+        finally:
+            self._act_due_at_s = math.inf
+            if report.messages:
+                self.add(report)
+                self.flush()
+
+    def _stop(self) -> None:
+        self._motors.stop(is_by_model=self._acting[0] == threading.get_ident())
+
+    def _drive(self, *command: Any, **named: Any) -> None:
+        thread, at_s = self._acting
+        if thread != threading.get_ident():
+            raise UsageError(
+                "call `drive` only in `act`, so that each command comes from a recent result"
+            )
+        if named or len(command) != self._accepted_count:
+            if named or not accepts(self._hardware.drive, *command):
+                names = ", ".join(inspect.signature(self._hardware.drive).parameters)
+                raise UsageError(
+                    f"the rover's `drive` takes ({names}) by position, but has got {(*command, *named.items())!r:.80}; "
+                    "pass a list of values as `*values`"
+                )
+            self._accepted_count = len(command)
+        self._motors.drive(command, at_s)

@@ -1,0 +1,51 @@
+"""The page in a real Chromium shows no old value as a current one."""
+
+import time
+
+import pytest
+
+from flockmq_broker.api.node import with_expiry
+
+pytestmark = pytest.mark.slow
+
+
+async def open_topics(page):
+    await page.goto("/")
+    await page.get_by_role("link", name="Topics").click()
+    await page.locator("#topics input").fill("home/")
+    return page.locator("#tree"), page.locator("#value")
+
+
+def test_expired_values_leave_topics(run, tmp_path):
+    async def story(here, page):
+        def retain(topic, seconds):
+            here.node.publish_nowait(topic, b"1", retained=True, properties=with_expiry(seconds))
+
+        retain("home/before", 3_600)
+        tree, _ = await open_topics(page)
+        await tree.get_by_text("home/before").wait_for()
+        retain("home/after", 3_600)
+        retain("home/stays", 86_400)
+        await tree.get_by_text("home/stays").wait_for()
+        here.node.ingress._mesh.expire_retained(time.monotonic_ns() + 7_200 * 10**9)
+        await tree.get_by_text("home/before").wait_for(state="detached")
+        assert await tree.locator(".name").all_text_contents() == ["home/stays"]
+
+    run(story, tmp_path)
+
+
+def test_value_says_what_is_still_retained_and_that_a_selection_holds_it(run, tmp_path):
+    async def story(here, page):
+        here.node.publish_nowait("home/lamp", b"A", retained=True)
+        tree, value = await open_topics(page)
+        await tree.get_by_text("home/lamp").click()
+        await value.get_by_text("· retained").wait_for()
+        await value.locator("pre").select_text()
+        here.node.publish_nowait("home/lamp", b"B")
+        await value.get_by_text("This value has changed").wait_for()
+        assert await value.locator("pre").text_content() == "A"
+        await page.evaluate("getSelection().removeAllRanges()")
+        await value.get_by_text("still retained: A").wait_for()
+        assert await value.locator("pre").text_content() == "B"
+
+    run(story, tmp_path)
