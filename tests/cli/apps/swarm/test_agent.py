@@ -58,8 +58,8 @@ def call(method, argument=""):
     os.write(2, f"{method}({argument}) begins\\n".encode())
     if os.path.exists(f"hold-{method}"):
         os.write(2, f"{method} is held\\n".encode())
-    while os.path.exists(f"hold-{method}"):
-        time.sleep(0.01)
+        while os.path.exists(f"hold-{method}"):
+            time.sleep(0.01)
     os.write(2, f"{method}({argument}) ends\\n".encode())
     if os.path.exists(f"fail-{method}"):
         raise TimeoutError(f"{method} is unplugged")
