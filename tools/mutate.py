@@ -42,6 +42,7 @@ TEST_FOLDERS: Final = {
     "flockmq_broker": "tests/broker",
     "features": "tests/features",
     "cli": "tests/cli",
+    "models": "tests/models",
 }
 LEFT_OUT: Final = ("string", "argument", "lambda")
 OPPOSITES: Final = {"min": "max", "max": "min", "any": "all", "all": "any"}

@@ -33,9 +33,9 @@ from bench.common.progress import in_parts
 from bench.common.result import BenchResult
 from bench.models.tflite_file import dense
 from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of, make_fleet
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.models.manifest import RolloutPolicy
 from flockmq_agent.models.packages.package import write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 
 if TYPE_CHECKING:
     from pathlib import Path

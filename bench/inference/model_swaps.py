@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from bench.common.figures import percentile, ratio
 from bench.common.waiting import until
 from bench.models.tflite_file import convolutions
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.engine.failover_client import FailoverClient
 from flockmq_agent.engine.input_age import InputAge
 from flockmq_agent.engine.limits import LoopLimits
@@ -20,7 +21,6 @@ from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.engine.versions import ModelFile
 from flockmq_agent.inference.loop import Decision, InferenceLoop
 from flockmq_agent.models.manifest import RolloutPolicy, manifest_from_draft
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from flockmq_agent.models.rollout.trial import run_trial
 from flockmq_broker.security.identity.limits import DAY_MS
 

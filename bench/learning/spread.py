@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from bench.common.waiting import until
 from bench.models.onnx_file import random_dense
 from flockmq.device import Device
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
     Config,
@@ -30,7 +31,6 @@ from flockmq_agent.models.manifest import (
     manifest_from_draft,
 )
 from flockmq_agent.models.packages.package import write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.signing.model_envelope import write_envelope

@@ -28,6 +28,7 @@ from bench.models.onnx_file import HEAD, pooled, random_dense
 from bench.models.tflite_file import dense
 from bench.models.versions import VersionSigner
 from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.engine.inference_client import InferenceClient
 from flockmq_agent.engine.limits import InferenceLimits
@@ -37,7 +38,6 @@ from flockmq_agent.models.file_digests import digests_of, sha256_of
 from flockmq_agent.models.manifest import Draft, Variant
 from flockmq_agent.models.packages.package import write_package
 from flockmq_agent.models.packages.package_folder import PackageFolder
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from flockmq_agent.models.rollout.trial import sample_features
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from bench.fleets.requests import ask_all
-from flockmq_agent.models.publishing.rollback import AT_ONCE
+from flockmq.models.publishing.rollback import AT_ONCE
 
 if TYPE_CHECKING:
     from bench.common.processes import RoleProcess

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.models.model_device import MODEL, SITE
 from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.models.manifest import (
     Draft,
     RolloutPolicy,
@@ -13,7 +14,6 @@ from flockmq_agent.models.manifest import (
     manifest_from_draft,
 )
 from flockmq_agent.models.packages.package import write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.signing.model_key import ModelKey

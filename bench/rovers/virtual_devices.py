@@ -19,13 +19,13 @@ from bench.swarm.roles import SITE
 from bench.warehouse.clock import HallLoop
 from flockmq import Device
 from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of, make_fleet
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.models.manifest import (
     RolloutPolicy,
     encode_manifest,
     manifest_from_draft,
 )
 from flockmq_agent.models.packages.package import write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import DAY_MS, ModelKey
 

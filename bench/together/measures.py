@@ -13,6 +13,7 @@ from bench.common.figures import percentile, ratio
 from bench.common.tcp_proxy import TcpProxy
 from bench.models.tflite_file import dense
 from bench.together.sharing_device import SITE
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.models.manifest import (
     RolloutPolicy,
     encode_manifest,
@@ -20,7 +21,6 @@ from flockmq_agent.models.manifest import (
 )
 from flockmq_agent.models.packages.package import write_package
 from flockmq_agent.models.packages.package_folder import PackageFolder
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.signing.model_envelope import write_envelope

@@ -26,6 +26,7 @@ from bench.warehouse.hall import (
 from bench.warehouse.stand_ins import LEASE_MS, Topics
 from flockmq import FloorScan, Observation, Sighting
 from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.core.interfaces.sensor import FloorDetection
 from flockmq_agent.models.manifest import (
     RolloutPolicy,
@@ -33,7 +34,6 @@ from flockmq_agent.models.manifest import (
     manifest_from_draft,
 )
 from flockmq_agent.models.packages.package import write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import DAY_MS, ModelKey
 from tools.tflite_builder import Builder

@@ -21,9 +21,9 @@ from bench.warehouse.stand_ins import StandIn, Topics
 from bench.warehouse.wires import TlsWire, link_in_memory
 from flockmq import Device
 from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of, make_fleet
+from flockmq.models.publishing.node_access import NodeAccess
 from flockmq_agent.core.interfaces.commissioning import STOP_SETTING
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
-from flockmq_agent.models.publishing.node_access import NodeAccess
 from flockmq_broker.security.trust import Trust
 from flockmq_broker.services.credentials import system_moment
 from flockmq_broker.services.datagrams.server import SERVICE, DatagramOffer

@@ -325,7 +325,7 @@ class LocalFleet(Startable):
     def _show_to_starter(self, name: str, member: _Member) -> None:
         if self._starter is None or member.running is None or isinstance(member.running, Node):
             return
-        from flockmq_agent.models.publishing.node_access import NodeAccess  # noqa: PLC0415 - most fleets have no robot
+        from flockmq.models.publishing.node_access import NodeAccess  # noqa: PLC0415 - most fleets have no robot
 
         access = NodeAccess(member.running.node, None, member.running._current_values)  # noqa: SLF001 - only a device's own code needs them otherwise
         member.tasks.append(

@@ -33,7 +33,7 @@ _BOOTED_NS: Final = 1_000 * 10**9
 """The monotonic clock at the start. It is not 0, which code may use to mean "never"."""
 _WALL_NS: Final = 1_800_000_000 * 10**9
 """The wall clock at the start, in January 2027: the same in each run."""
-_OWN_PACKAGES: Final = ("flockmq.features.", "flockmq_agent.", "flockmq_broker.")
+_OWN_PACKAGES: Final = ("flockmq.features.", "flockmq.models.", "flockmq_agent.", "flockmq_broker.")
 
 
 class _Selector(selectors.DefaultSelector):

@@ -7,10 +7,10 @@ import json
 from typing import TYPE_CHECKING, Final
 
 from flockmq.cli.commands.fleet.authority import values_for
+from flockmq.models.publishing.node_access import NodeAccess
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, Signer
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
-from flockmq_agent.models.publishing.node_access import NodeAccess
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.member import Role

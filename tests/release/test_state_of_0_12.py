@@ -16,11 +16,11 @@ import pytest
 
 import flockmq
 from bench.common.archives import unpack
+from flockmq.models.packing.builder import check_sample
 from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.core.signed_documents.own_documents import last_published
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.packages.package import read_package
-from flockmq_agent.models.packing.builder import check_sample
 from tests.broker.node.machine_clocks import MachineClocks
 from tests.support.paths import DATA
 

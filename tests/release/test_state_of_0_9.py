@@ -24,10 +24,10 @@ from flockmq.features.learning.refit.answer_folder import AnswerFolder
 from flockmq.features.learning.refit.classifier import version_id
 from flockmq.features.learning.refit.fitter_process import DeviceFitter, FitterSettings
 from flockmq.features.learning.refit.messages import Count
+from flockmq.models.packing.builder import check_sample
 from flockmq.testing import until
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.packages.package import read_package
-from flockmq_agent.models.packing.builder import check_sample
 from flockmq_broker.storage.store.state_store import Store
 from tests.support.paths import DATA
 

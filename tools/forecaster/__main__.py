@@ -12,10 +12,10 @@ import numpy as np
 import torch
 
 from flockmq.features.offloading.cutting.stages import StagePlan, cut
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.manifest import RolloutPolicy, StageRequirements
 from flockmq_agent.models.packages.package import read_package, write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from tools.forecaster.building import build_int8
 from tools.forecaster.cities import (
     HELD_OUT_SECONDS,

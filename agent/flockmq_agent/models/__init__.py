@@ -1,1 +1,1 @@
-"""Model distribution: packaging, storing and transferring model files, and rolling out versions."""
+"""Model distribution: reading packages, storing and transferring model files, and rolling out versions."""

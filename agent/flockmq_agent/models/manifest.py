@@ -292,7 +292,7 @@ class Detection(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class VersionRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What tells a version from all others. Only operators' commands read it (`publishing/lineage.py`)."""
+    """What tells a version from all others. Only commands read it (`flockmq/models/publishing/lineage.py`)."""
 
     version: Version
     file: ShortDigest
@@ -310,7 +310,7 @@ class VersionRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 class EarlierConsent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """An operator's last consent before a manifest, and the version that the fleet has reached since.
 
-    `publishing/consent.py` explains it.
+    `flockmq/models/publishing/consent.py` explains it.
     """
 
     counter: Annotated[int, Meta(ge=1, le=COUNTER_MAX)]

@@ -27,12 +27,12 @@ from flockmq.features.cameras.detection.model import (
 )
 from flockmq.features.cameras.frames import Frame
 from flockmq.features.cameras.tracking.regions import foot_of
+from flockmq.models.packing.builder import load
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.engine.model_kinds import kind_of
 from flockmq_agent.engine.runtimes.stated_classes import stated_classes
 from flockmq_agent.engine.tensors.image_input import ImageBackend
-from flockmq_agent.models.packing.builder import load
 from flockmq_agent.world.floor.geometry import contains
 from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.runtime import write_file

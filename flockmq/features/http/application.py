@@ -17,8 +17,8 @@ from flockmq_agent.fleet.status.part import StatusPart
 if TYPE_CHECKING:
     from flockmq.features.http.metrics.latencies import LatencyHistograms
     from flockmq.features.http.page.plan import FloorPlan
+    from flockmq.models.publishing.operator_identity import OperatorIdentity
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.models.publishing.operator_identity import OperatorIdentity
 
 
 def assemble(

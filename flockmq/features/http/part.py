@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
     from flockmq.features.http.page.routes import LivePage
     from flockmq.features.http.server import HttpServer
+    from flockmq.models.publishing.operator_identity import OperatorIdentity
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.models.publishing.operator_identity import OperatorIdentity
     from flockmq_broker.api.security import Trust
 
     _Assemble = Callable[..., tuple[HttpServer, LivePage]]
@@ -107,7 +107,7 @@ def _operator(config: Config, trust: Trust | None) -> OperatorIdentity | None:
     assert config.http is not None, "there is [http]"
     if not config.http.operator:
         return None
-    from flockmq_agent.models.publishing.operator_identity import OperatorIdentity  # noqa: PLC0415 - few devices need it
+    from flockmq.models.publishing.operator_identity import OperatorIdentity  # noqa: PLC0415 - few devices need it
 
     assert trust is not None, "device.toml was checked"
     assert config.tls is not None, "device.toml was checked"

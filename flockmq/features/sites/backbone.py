@@ -35,9 +35,9 @@ from flockmq.features.sites.gateway.protocol import (
 )
 from flockmq.features.sites.gateway.rate_limit import IngressLimit
 from flockmq.features.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
+from flockmq.models.publishing.site_rollout import FILES_PREFIX
 from flockmq_agent.core.signed_documents.conflicts import are_concurrent, superseded_topic_of
 from flockmq_agent.core.signed_documents.resigning import is_signed_again
-from flockmq_agent.models.publishing.site_rollout import FILES_PREFIX
 from flockmq_broker.api.errors import FlockmqError, MalformedPacket, Refused
 from flockmq_broker.api.mqtt import (
     FAILURE,

@@ -5,6 +5,7 @@ import asyncio
 import numpy as np
 import pytest
 
+from flockmq.models.packing.builder import VersionDescription, check_sample, pack
 from flockmq_agent.core.interfaces.backend import NoRoom, OutputNotFinite
 from flockmq_agent.engine.failover_client import FailoverClient
 from flockmq_agent.engine.limits import InferenceLimits
@@ -14,7 +15,6 @@ from flockmq_agent.engine.tensors.image_input import Pixels
 from flockmq_agent.engine.tensors.shared_arrays import SharedArrays
 from flockmq_agent.engine.versions import ModelFile
 from flockmq_agent.models.manifest import RolloutPolicy
-from flockmq_agent.models.packing.builder import VersionDescription, check_sample, pack
 from tests.agent.engine import tiny_models
 from tests.agent.engine.named_inputs import infer, run
 from tests.support.waiting import DEADLINE_S

@@ -3,13 +3,13 @@
 import numpy as np
 import pytest
 
+from flockmq.models.packing.builder import VersionDescription, check_sample, pack
 from flockmq_agent.core.interfaces.backend import ModelRejected, UnknownCategoryError
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.engine.results import InputRefused
 from flockmq_agent.engine.runtimes.onnx import find_runtime
 from flockmq_agent.engine.runtimes.onnx_categories import known_categories
 from flockmq_agent.models.manifest import RolloutPolicy
-from flockmq_agent.models.packing.builder import VersionDescription, check_sample, pack
 from tests.agent.engine.named_inputs import infer, run
 
 pytest.importorskip("onnx", reason="these models are built with onnx")

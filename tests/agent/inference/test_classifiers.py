@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 from flockmq.cli.commands.model.model_options import describe_model_options
+from flockmq.models.packing.builder import check_sample
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.engine.model_kinds import Kind
@@ -15,7 +16,6 @@ from flockmq_agent.engine.model_options import AS_DECLARED
 from flockmq_agent.models.cases import Case, Expectation
 from flockmq_agent.models.manifest import Detection
 from flockmq_agent.models.packages.package import read_package
-from flockmq_agent.models.packing.builder import check_sample
 from flockmq_agent.models.rollout.trial import sample_features
 from flockmq_agent.world.views.fields import value_at
 from tests.agent.inference import model_kinds as kinds

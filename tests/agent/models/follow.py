@@ -7,6 +7,7 @@ from functools import cache
 
 import msgspec
 
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.core.interfaces.agent_watch import AgentsVerdict
 from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.core.signed_documents.kinds import MODEL
@@ -27,7 +28,6 @@ from flockmq_agent.models.manifest import (
 from flockmq_agent.models.packages.library import ModelLibrary
 from flockmq_agent.models.packages.package import write_package
 from flockmq_agent.models.packages.package_folder import PackageFolder
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from flockmq_agent.models.rollout.acceptance import (
     ManifestValidator,
     manifest_digest,

@@ -6,6 +6,9 @@ import msgspec
 import numpy as np
 import pytest
 
+from flockmq.models.packing.builder import load
+from flockmq.models.packing.case_file import read_cases
+from flockmq.models.publishing.signing import sign_version
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.core.signed_documents.retained import FleetSnapshot
@@ -18,9 +21,6 @@ from flockmq_agent.models.cases import (
     inputs_of,
 )
 from flockmq_agent.models.packages.package import read_package
-from flockmq_agent.models.packing.builder import load
-from flockmq_agent.models.packing.case_file import read_cases
-from flockmq_agent.models.publishing.signing import sign_version
 from tests.agent.models.follow import (
     DATA,
     DENSE,

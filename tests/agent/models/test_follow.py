@@ -3,11 +3,11 @@
 import msgspec
 import pytest
 
+from flockmq.models.packing.deltas import add_deltas, make_deltas
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.file_digests import digests_of
 from flockmq_agent.models.manifest import Variant
 from flockmq_agent.models.packages.package import read_package, write_package
-from flockmq_agent.models.packing.deltas import add_deltas, make_deltas
 from tests.agent.models.devices import one, pair, running, state
 from tests.agent.models.follow import OTHER, good, payload
 from tests.support.waiting import until

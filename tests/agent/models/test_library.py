@@ -10,13 +10,13 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from flockmq.models.packing.deltas import add_deltas, make_deltas
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.errors import DiskFailed
 from flockmq_agent.models.file_digests import digests_of
 from flockmq_agent.models.packages.library import ModelLibrary
 from flockmq_agent.models.packages.package import read_package, write_package
 from flockmq_agent.models.packages.package_folder import PackageFolder
-from flockmq_agent.models.packing.deltas import add_deltas, make_deltas
 from flockmq_agent.models.transfer.content_store import ContentStore
 from tests.agent.models.members import Member, members
 from tests.agent.models.versions import NEW, changed, draft

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from flockmq.models.publishing.rollback import AT_ONCE
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.cases import Case, Expectation
 from flockmq_agent.models.file_digests import FileDigests, digests_of
@@ -27,7 +28,6 @@ from flockmq_agent.models.manifest import (
     encode_manifest,
     read_manifest,
 )
-from flockmq_agent.models.publishing.rollback import AT_ONCE
 from tests.agent.models.follow import DATA
 from tests.agent.models.manifests import (
     CROSSING,

@@ -10,6 +10,9 @@ from flockmq.cli.commands.model import show as model_show
 from flockmq.cli.commands.model.publish import PublishSettings, publish
 from flockmq.cli.commands.model.show import status
 from flockmq.cli.connection.connect import Target
+from flockmq.models.publishing import signing
+from flockmq.models.publishing.history import remember
+from flockmq.models.publishing.signing import SignedManifest
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.signed_documents import restorer
 from flockmq_agent.core.signed_documents.history import ManifestHistory
@@ -17,9 +20,6 @@ from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.manifest import encode_manifest
-from flockmq_agent.models.publishing import signing
-from flockmq_agent.models.publishing.history import remember
-from flockmq_agent.models.publishing.signing import SignedManifest
 from flockmq_agent.models.rollout.acceptance import (
     CounterConflictError,
     ManifestValidator,

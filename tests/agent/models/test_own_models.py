@@ -12,6 +12,7 @@ import pytest
 
 from flockmq.device import Device
 from flockmq.features.offloading.cutting.stages import open_file
+from flockmq.models.packing.builder import VersionDescription, check_sample, pack
 from flockmq_agent.contract.errors import ModelUnusable, NoAnswer
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, ModelConfig, load
 from flockmq_agent.core.config.tables.floor import FloorConfig
@@ -21,7 +22,6 @@ from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.engine.tensors.outputs import result_fields
 from flockmq_agent.models.manifest import RolloutPolicy
 from flockmq_agent.models.packages.package import write_package
-from flockmq_agent.models.packing.builder import VersionDescription, check_sample, pack
 from tests.agent.models.follow import SITE, payload
 from tests.agent.world.floor_messages import scan, thing
 from tests.support.waiting import until

@@ -8,12 +8,12 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from flockmq.models.packing.builder import VersionDescription, check_sample, pack
 from flockmq_agent.engine.inference_client import InferenceClient
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.engine.runtimes.onnx import find_runtime
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.models.manifest import RolloutPolicy
-from flockmq_agent.models.packing.builder import VersionDescription, check_sample, pack
 from flockmq_agent.world.reducer import World
 from tests.agent.world.world_inputs import SITE, measurement
 from tests.support.paths import ROOT

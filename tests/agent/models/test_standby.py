@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from flockmq.models.publishing.rollback import AT_ONCE
 from flockmq_agent.core.signed_documents import deferred_writes
 from flockmq_agent.models.manifest import RolloutPolicy
-from flockmq_agent.models.publishing.rollback import AT_ONCE
 from flockmq_agent.models.rollout import standby, trial_runner
 from flockmq_broker.api.errors import SecretUnusable
 from tests.agent.models.follow import (

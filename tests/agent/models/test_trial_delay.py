@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq.models.publishing.rollback import AT_ONCE
 from flockmq_agent.models.manifest import RolloutPolicy
-from flockmq_agent.models.publishing.rollback import AT_ONCE
 from flockmq_agent.models.rollout import trial_runner
 
 

@@ -7,6 +7,10 @@ import msgspec
 import pytest
 
 from flockmq.cli.commands.model.show import list_models
+from flockmq.models.packing.deltas import add_deltas, make_deltas
+from flockmq.models.publishing import device_calls
+from flockmq.models.publishing import upload as model_upload
+from flockmq.models.publishing.upload import UploadResult, upload
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.core.config.device_config import NeighbourConfig
 from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
@@ -15,10 +19,6 @@ from flockmq_agent.models.errors import ContentStoreFullError
 from flockmq_agent.models.file_digests import digests_of
 from flockmq_agent.models.manifest import Variant, read_manifest
 from flockmq_agent.models.packages.package import read_package, write_package
-from flockmq_agent.models.packing.deltas import add_deltas, make_deltas
-from flockmq_agent.models.publishing import device_calls
-from flockmq_agent.models.publishing import upload as model_upload
-from flockmq_agent.models.publishing.upload import UploadResult, upload
 from flockmq_agent.models.rollout import upload_receiver as handover_module
 from flockmq_agent.models.rollout.upload_receiver import (
     SERVICE,

@@ -16,6 +16,7 @@ from flockmq.features.offloading.runner import JobResult
 from flockmq.features.offloading.wire.messages import StageReport
 from flockmq.features.offloading.wire.model_interface import ModelInterface
 from flockmq.features.offloading.wire.tensors import PackedTensor, WireTensorInfo
+from flockmq.models.packing.builder import VersionDescription, load, pack
 from flockmq_agent.contract.errors import NoAnswer, SensorError
 from flockmq_agent.core.config.device_config import SensorConfig
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
@@ -24,7 +25,6 @@ from flockmq_agent.engine.failover_client import FailoverClient
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.manifest import RolloutPolicy
 from flockmq_agent.models.packages.package import read_package
-from flockmq_agent.models.packing.builder import VersionDescription, load, pack
 from tests.features.cameras.detection_graphs import GRAPHS
 from tests.features.cameras.scripted import (
     DETECTOR,

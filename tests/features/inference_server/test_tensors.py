@@ -9,13 +9,13 @@ from flockmq.features.http.part import HttpPart
 from flockmq.features.inference_server.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq.features.inference_server.part import KServePart
 from flockmq.features.inference_server.tensors import RequestTensor, as_bytes, datatype_of
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.core.optional_names.offloading import ShareConfig
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.manifest import RolloutPolicy
 from flockmq_agent.models.packages.package import write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from tests.agent.models.follow import payload
 from tests.features.offloading.fleet import MODEL, devices, runner
 from tests.support.waiting import until

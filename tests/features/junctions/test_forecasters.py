@@ -16,11 +16,11 @@ from flockmq.features.junctions.features import (
     FeatureWindow,
     JunctionSecond,
 )
+from flockmq.models.packing.builder import difference
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.engine.runtimes.tflite import find_runtime
 from flockmq_agent.models.packages.package import Package
 from flockmq_agent.models.packages.package_folder import PackageFolder
-from flockmq_agent.models.packing.builder import difference
 from flockmq_agent.models.rollout.trial import sample_features
 
 RECORDINGS = Path(flockmq_agent.__file__).parent / "apps" / "traffic" / "recordings"

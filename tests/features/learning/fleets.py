@@ -6,6 +6,7 @@ import numpy as np
 from onnx import TensorProto, helper
 
 from flockmq.device import Device
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
     Config,
@@ -15,7 +16,6 @@ from flockmq_agent.core.config.device_config import (
 )
 from flockmq_agent.models.manifest import RolloutPolicy
 from flockmq_agent.models.packages.package import write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from tests.agent.engine.onnx_models import build
 from tests.agent.models.follow import SITE, payload
 from tests.support.waiting import until

@@ -6,10 +6,10 @@ import msgspec
 import numpy as np
 import pytest
 
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.core.optional_names.offloading import AskConfig, ShareConfig
 from flockmq_agent.models.manifest import RolloutPolicy
 from flockmq_agent.models.packages.package import write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from flockmq_broker.topics.topic_names import model_topic
 from tests.agent.models.follow import DENSE, OTHER, SITE, good, payload
 from tests.features.offloading.fleet import (

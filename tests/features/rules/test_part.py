@@ -12,6 +12,7 @@ from aiohttp import web
 from flockmq.device import Device
 from flockmq.features.rules.part import RulesPart
 from flockmq.features.rules.tuning import tuned
+from flockmq.models.publishing.node_access import NodeAccess
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
     Config,
@@ -20,7 +21,6 @@ from flockmq_agent.core.config.device_config import (
 )
 from flockmq_agent.core.config.tables.rules import CommandConfig
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
-from flockmq_agent.models.publishing.node_access import NodeAccess
 from tests.features.rules.fleets import gas
 from tests.features.rules.servers import server
 from tests.support.waiting import DEADLINE_S, until

@@ -11,8 +11,8 @@ from flockmq.features.sites.gateway.model_rollout import VersionImporter
 from flockmq.features.sites.gateway.outbox import SiteMessage
 from flockmq.features.sites.gateway.rate_limit import BUSY_MS_MAX, BYTES_MAX, IngressLimit
 from flockmq.features.sites.messages import SubscriptionInterest
+from flockmq.models.publishing.site_rollout import FILES_PREFIX
 from flockmq_agent.models.file_digests import digests_of
-from flockmq_agent.models.publishing.site_rollout import FILES_PREFIX
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.security.identity.limits import DAY_MS
 

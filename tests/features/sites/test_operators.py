@@ -6,13 +6,13 @@ import itertools
 
 import pytest
 
+from flockmq.models.publishing.site_rollout import FILES_PREFIX, publish_to_sites
 from flockmq_agent.contract.errors import ModelUnusable, NoDevice, SettingError
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting_to_sites
 from flockmq_agent.fleet.settings.setting import read_setting
 from flockmq_agent.models.file_digests import sha256_of
 from flockmq_agent.models.manifest import read_manifest
 from flockmq_agent.models.packages.package import read_package
-from flockmq_agent.models.publishing.site_rollout import FILES_PREFIX, publish_to_sites
 from flockmq_broker.security.signing.model_envelope import manifest_in, read_envelope
 from tests.features.sites.certified import operators_of
 from tests.features.sites.retaining import SITES, Access, Broker, Client

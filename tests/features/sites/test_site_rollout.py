@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq.models.publishing.site_rollout import FILES_PREFIX, publish_to_sites
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.file_digests import digests_of
 from flockmq_agent.models.manifest import Variant
-from flockmq_agent.models.publishing.site_rollout import FILES_PREFIX, publish_to_sites
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.topics.topic_names import topic_matcher

@@ -8,6 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq.models.publishing import site_rollout
+from flockmq.models.publishing.site_rollout import FILES_PREFIX, publish_to_sites
 from flockmq_agent.contract.errors import AgentError, NoDevice
 from flockmq_agent.core.signed_documents import backbone, signer
 from flockmq_agent.core.signed_documents.selection import read_document
@@ -15,8 +17,6 @@ from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting_to_sites
 from flockmq_agent.models.file_digests import digests_of
 from flockmq_agent.models.manifest import Variant, read_manifest
-from flockmq_agent.models.publishing import site_rollout
-from flockmq_agent.models.publishing.site_rollout import FILES_PREFIX, publish_to_sites
 from flockmq_broker.security.signing.model_envelope import manifest_in, read_envelope
 from tests.agent.models.manifests import manifest
 from tests.features.sites.certified import operators_of

@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from flockmq.models.publishing.history import read_published, remember
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.models.manifest import encode_manifest, manifest_from_draft
 from flockmq_agent.models.packages.package_folder import PackageFolder
-from flockmq_agent.models.publishing.history import read_published, remember
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import DAY_MS, ModelKey
 

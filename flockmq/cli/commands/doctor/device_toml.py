@@ -19,6 +19,7 @@ from flockmq.cli.commands.status.report import fetch_report
 from flockmq.cli.connection.connect import Target
 from flockmq.cli.output.problem_text import headline
 from flockmq.cli.output.text import printable
+from flockmq.models.publishing.operator_identity import OperatorIdentity
 from flockmq_agent.contract.errors import AgentError, ConfigError, NoDevice
 from flockmq_agent.contract.payloads.problem import FAILING
 from flockmq_agent.core.config.addresses import is_loopback, parse_address
@@ -32,7 +33,6 @@ from flockmq_agent.engine.edge_tpu.hardware import find_accelerators
 from flockmq_agent.engine.runtimes.edgetpu import LIBRARY_REMEDY
 from flockmq_agent.fleet.network.ports import is_taken, with_free_ports
 from flockmq_agent.models.packages.package_folder import PackageFolder
-from flockmq_agent.models.publishing.operator_identity import OperatorIdentity
 from flockmq_broker.api.errors import (
     FlockmqError,
     IdentityUnusable,

@@ -18,12 +18,12 @@ from flockmq.features.cameras.calibration.service import (
     CalibrationRequest,
 )
 from flockmq.features.commissioning import save
+from flockmq.models.publishing.device_calls import DeviceCalls
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.text.printable import printable
 from flockmq_agent.core.interfaces.commissioning import camera_setting
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.fleet.settings.publishing import SettingChange
-from flockmq_agent.models.publishing.device_calls import DeviceCalls
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:

@@ -150,9 +150,9 @@ def pack(
     )
     from flockmq.cli.commands.model.packing_options import DetectorOptions, ExampleOptions
     from flockmq.cli.output.text import print_result
+    from flockmq.models.packing.builder import VersionDescription
+    from flockmq.models.packing.case_file import read_cases
     from flockmq_agent.models.manifest import RolloutPolicy
-    from flockmq_agent.models.packing.builder import VersionDescription
-    from flockmq_agent.models.packing.case_file import read_cases
 
     rollout = RolloutPolicy(
         canary_share=canary_share,

@@ -14,10 +14,10 @@ from flockmq.cli.output.tables import console_for_tables, escaped
 from flockmq.cli.output.text import print_line
 from flockmq.features.offloading.cutting.model_file import suggest_cut
 from flockmq.features.offloading.cutting.stages import StagePlan, open_sources
+from flockmq.models.packing.builder import read_models
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.manifest import StageRequirements
-from flockmq_agent.models.packing.builder import read_models
 
 if TYPE_CHECKING:
     from pathlib import Path

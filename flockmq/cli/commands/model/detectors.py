@@ -24,14 +24,14 @@ from flockmq.features.cameras.detection.model_files import (
     with_image_size,
 )
 from flockmq.features.cameras.frames import ImageFit
+from flockmq.models.packing.builder import IMAGE_DIMENSIONS
+from flockmq.models.packing.open_lengths import open_shapes, with_tflite_shapes
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.engine.model_kinds import Kind, kind_of
 from flockmq_agent.engine.runtimes.stated_classes import NOTHING_STATED, stated_classes
 from flockmq_agent.models.label_files.reader import read_label_file
 from flockmq_agent.models.manifest import Detection
 from flockmq_agent.models.packages.onnx_metadata import facts_of
-from flockmq_agent.models.packing.builder import IMAGE_DIMENSIONS
-from flockmq_agent.models.packing.open_lengths import open_shapes, with_tflite_shapes
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
+from flockmq.models.packing.scores import probe_scores
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.limits import CLASS_CHARACTERS_MAX
 from flockmq_agent.core.interfaces.backend import StateKind
@@ -19,7 +20,6 @@ from flockmq_agent.engine.tensors.outputs import (
 from flockmq_agent.engine.tensors.softmax import row_length
 from flockmq_agent.models.cases import describe_tensors
 from flockmq_agent.models.label_files.reader import read_label_file
-from flockmq_agent.models.packing.scores import probe_scores
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

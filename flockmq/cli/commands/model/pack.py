@@ -24,6 +24,12 @@ from flockmq.cli.commands.model.packing_options import DetectorOptions, ExampleO
 from flockmq.cli.output.progress import waiting
 from flockmq.cli.output.runtime_output import without_info_lines
 from flockmq.cli.output.text import print_line
+from flockmq.models.packing.builder import check_sample, load, read_models
+from flockmq.models.packing.builder import pack as pack_files
+from flockmq.models.packing.deltas import add_deltas, make_deltas
+from flockmq.models.packing.open_lengths import with_length
+from flockmq.models.packing.random_outputs import describe_random_outputs
+from flockmq.models.publishing.signing import read_signed_manifest
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.selection import signature_text
@@ -35,12 +41,6 @@ from flockmq_agent.engine.runtimes.onnx_categories import (
 )
 from flockmq_agent.models.manifest import Draft, InvalidManifestError, manifest_of_stage
 from flockmq_agent.models.packages.package import read_package, write_package
-from flockmq_agent.models.packing.builder import check_sample, load, read_models
-from flockmq_agent.models.packing.builder import pack as pack_files
-from flockmq_agent.models.packing.deltas import add_deltas, make_deltas
-from flockmq_agent.models.packing.open_lengths import with_length
-from flockmq_agent.models.packing.random_outputs import describe_random_outputs
-from flockmq_agent.models.publishing.signing import read_signed_manifest
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import ManifestSignatureError, ModelKey
 from flockmq_broker.api.topics import is_id, model_topic
@@ -50,9 +50,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq.cli.connection.connect import Target
+    from flockmq.models.packing.builder import VersionDescription
     from flockmq_agent.core.interfaces.backend import Backend
     from flockmq_agent.models.manifest import Variant
-    from flockmq_agent.models.packing.builder import VersionDescription
 
 
 def pack(

@@ -1,6 +1,6 @@
 """`flockmq model publish` and `rollback`: publishes the version that the fleet is to run.
 
-`flockmq_agent/models/publishing` does the work. Without an identity the manifest is unsigned, and only
+`flockmq/models/publishing` does the work. Without an identity the manifest is unsigned, and only
 devices with `unsigned = true` accept it.
 """
 
@@ -13,22 +13,22 @@ from flockmq.cli.commands.model.package_names import find_package
 from flockmq.cli.commands.model.version_notes import notes_on
 from flockmq.cli.commands.model.wait import wait_for_verdict, wait_for_version
 from flockmq.cli.output.text import count_of, print_line
-from flockmq_agent.contract.errors import ModelUnusable, NoDevice
-from flockmq_agent.contract.pending_change import OutcomeUnknown
-from flockmq_agent.core.signed_documents.retained import fetch_retained
-from flockmq_agent.core.signed_documents.signer import Signer
-from flockmq_agent.models.file_digests import sha256_of
-from flockmq_agent.models.publishing.device_calls import devices_with
-from flockmq_agent.models.publishing.lineage import Lineage
-from flockmq_agent.models.publishing.rollback import prepare_rollback
-from flockmq_agent.models.publishing.signing import (
+from flockmq.models.publishing.device_calls import devices_with
+from flockmq.models.publishing.lineage import Lineage
+from flockmq.models.publishing.rollback import prepare_rollback
+from flockmq.models.publishing.signing import (
     PublishResult,
     publish_signed,
     sign_package,
     topics_of,
 )
-from flockmq_agent.models.publishing.site_rollout import publish_to_sites
-from flockmq_agent.models.publishing.upload import upload
+from flockmq.models.publishing.site_rollout import publish_to_sites
+from flockmq.models.publishing.upload import upload
+from flockmq_agent.contract.errors import ModelUnusable, NoDevice
+from flockmq_agent.contract.pending_change import OutcomeUnknown
+from flockmq_agent.core.signed_documents.retained import fetch_retained
+from flockmq_agent.core.signed_documents.signer import Signer
+from flockmq_agent.models.file_digests import sha256_of
 from flockmq_broker.api.errors import IdentityUnusable
 from flockmq_broker.api.topics import model_topic
 
@@ -36,10 +36,10 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from flockmq.cli.connection.connect import Target
+    from flockmq.models.publishing.signing import SignedVersion
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
     from flockmq_agent.models.manifest import Draft
     from flockmq_agent.models.packages.package import Package
-    from flockmq_agent.models.publishing.signing import SignedVersion
 
 
 UNSIGNED: Final = "not signed, since there is no --identity; only devices with unsigned = true in [model] accept it"

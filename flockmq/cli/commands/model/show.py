@@ -12,14 +12,14 @@ from rich.table import Table
 from flockmq.cli.commands.model.wait import wait_for_version
 from flockmq.cli.output.tables import console_for_tables, escaped
 from flockmq.cli.output.text import print_json, print_line, printable
+from flockmq.models.publishing.history import find_superseded
+from flockmq.models.publishing.signing import read_signed_manifest
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.members import Member, read_member
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.selection import signature_text
 from flockmq_agent.models.manifest import InvalidManifestError, status_name
-from flockmq_agent.models.publishing.history import find_superseded
-from flockmq_agent.models.publishing.signing import read_signed_manifest
 from flockmq_agent.models.rollout.acceptance import ManifestRefusedError, manifest_digest
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import DAY_MS, ManifestSignatureError

@@ -16,6 +16,8 @@ from flockmq.cli.commands.model.pack import pack
 from flockmq.cli.commands.model.packing_options import DetectorOptions, ExampleOptions
 from flockmq.cli.output.runtime_output import without_info_lines
 from flockmq.cli.output.text import print_line
+from flockmq.models.packing.builder import VersionDescription, load, read_models
+from flockmq.models.packing.case_file import read_cases
 from flockmq_agent.contract.errors import ConfigError, ModelUnusable
 from flockmq_agent.core.config.paths import path_exists
 from flockmq_agent.core.config.swarm_folder import SETTINGS
@@ -23,8 +25,6 @@ from flockmq_agent.engine.model_kinds import SOURCE_KINDS, kind_of
 from flockmq_agent.engine.tensors.image_input import picture_layout
 from flockmq_agent.engine.tensors.named_arrays import match_keys
 from flockmq_agent.models.manifest import RolloutPolicy
-from flockmq_agent.models.packing.builder import VersionDescription, load, read_models
-from flockmq_agent.models.packing.case_file import read_cases
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -23,9 +23,9 @@ from flockmq.cli.commands.model.trial_settings import split_labels
 from flockmq.cli.output.progress import progress
 from flockmq.cli.output.runtime_output import without_info_lines
 from flockmq.cli.output.text import count_of, print_line, printable
+from flockmq.models.packing.builder import load
 from flockmq_agent.contract.errors import ConfigError, ModelUnusable, RecordingError
 from flockmq_agent.engine.model_kinds import SOURCE_KINDS
-from flockmq_agent.models.packing.builder import load
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence

@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq.cli.commands.model.rollout_view import RolloutView
 from flockmq.cli.output.text import printable
-from flockmq_agent.contract.errors import ModelMissing
-from flockmq_agent.core.signed_documents.signer import Signer
-from flockmq_agent.engine.tensors.named_arrays import describe_unconfigured, match_keys
-from flockmq_agent.models.declared_inputs import declared_inputs, joined_names
-from flockmq_agent.models.misspelt_keys import misspelt_keys
-from flockmq_agent.models.publishing.history import read_published
-from flockmq_agent.models.publishing.lineage import (
+from flockmq.models.publishing.history import read_published
+from flockmq.models.publishing.lineage import (
     Lineage,
     differences,
     record_of,
     tried_versions,
 )
+from flockmq_agent.contract.errors import ModelMissing
+from flockmq_agent.core.signed_documents.signer import Signer
+from flockmq_agent.engine.tensors.named_arrays import describe_unconfigured, match_keys
+from flockmq_agent.models.declared_inputs import declared_inputs, joined_names
+from flockmq_agent.models.misspelt_keys import misspelt_keys
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

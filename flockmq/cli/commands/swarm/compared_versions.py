@@ -11,16 +11,16 @@ from flockmq.cli.apps.swarm.models import numbers_in
 from flockmq.cli.commands.model.packing_options import DetectorOptions
 from flockmq.cli.commands.model.publish import fetch_lineage
 from flockmq.cli.output.progress import waiting
+from flockmq.models.packing.builder import read_models
+from flockmq.models.publishing.download import download
+from flockmq.models.publishing.history import read_published
+from flockmq.models.publishing.lineage import record_of
+from flockmq.models.publishing.signing import topics_of
 from flockmq_agent.contract.errors import AgentError, ModelMissing
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.engine.model_kinds import SOURCE_KINDS
 from flockmq_agent.models.file_digests import sha256_of
 from flockmq_agent.models.packages.package import read_package
-from flockmq_agent.models.packing.builder import read_models
-from flockmq_agent.models.publishing.download import download
-from flockmq_agent.models.publishing.history import read_published
-from flockmq_agent.models.publishing.lineage import record_of
-from flockmq_agent.models.publishing.signing import topics_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
     from flockmq.cli.apps.swarm.models import FolderModels
     from flockmq.cli.connection.connect import Target
+    from flockmq.models.publishing.lineage import Lineage
     from flockmq_agent.models.manifest import Draft, Manifest, Variant, VersionRecord
-    from flockmq_agent.models.publishing.lineage import Lineage
 
 
 class Runnable(NamedTuple):

@@ -20,11 +20,11 @@ from flockmq.features.cameras.capture.rotation import rotated
 from flockmq.features.cameras.detection.detections import match_names
 from flockmq.features.cameras.detection.formats import Format
 from flockmq.features.cameras.options import read_camera_options
+from flockmq.models.packing.builder import VersionDescription, pack, read_models
 from flockmq_agent.contract.errors import ModelUnusable, SensorError
 from flockmq_agent.engine.model_kinds import SOURCE_KINDS, kind_of
 from flockmq_agent.engine.runtimes.stated_classes import SSD_OPERATOR
 from flockmq_agent.models.manifest import RolloutPolicy
-from flockmq_agent.models.packing.builder import VersionDescription, pack, read_models
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from flockmq.cli.apps.swarm.models import FolderModels, Version
     from flockmq.cli.commands.model.publish import PublishSettings
     from flockmq.cli.connection.connect import Target
-    from flockmq_agent.models.publishing.signing import PublishResult
+    from flockmq.models.publishing.signing import PublishResult
 
 
 def publish_from_folder(

@@ -17,13 +17,13 @@ from flockmq.cli.apps.swarm.pack_options import PackOptions
 from flockmq.cli.apps.swarm.version_edits import APPLY
 from flockmq.cli.commands.model.swarm_packing import pack_version, pack_with
 from flockmq.cli.output.text import print_line
+from flockmq.models.publishing.lineage import differences, record_of
 from flockmq_agent.contract.errors import AgentError, ConfigError
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.engine.tensors.image_input import picture_layout
 from flockmq_agent.models.class_mapping import comparable
 from flockmq_agent.models.packages.package import read_package
-from flockmq_agent.models.publishing.lineage import differences, record_of
 
 if TYPE_CHECKING:
     from pathlib import Path

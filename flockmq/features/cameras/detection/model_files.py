@@ -18,6 +18,7 @@ from flockmq.features.cameras.detection.formats import (
     Format,
     main_output,
 )
+from flockmq.models.packing.onnx_weights import embed_weights
 from flockmq_agent.contract.errors import AgentError, ModelMissing, SensorError
 from flockmq_agent.engine.model_kinds import Kind, kind_of
 from flockmq_agent.engine.runtimes.stated_classes import (
@@ -34,7 +35,6 @@ from flockmq_agent.models.packages.onnx_metadata import (
     with_joined_outputs,
     with_only_output,
 )
-from flockmq_agent.models.packing.onnx_weights import embed_weights
 
 if TYPE_CHECKING:
     import numpy.typing as npt

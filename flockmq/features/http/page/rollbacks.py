@@ -11,9 +11,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq.models.publishing.node_access import NodeAccess
+from flockmq.models.publishing.rollback import prepare_rollback, previous_version
 from flockmq_agent.contract.errors import ModelMissing
-from flockmq_agent.models.publishing.node_access import NodeAccess
-from flockmq_agent.models.publishing.rollback import prepare_rollback, previous_version
 from flockmq_broker.api.errors import FlockmqError
 from flockmq_broker.api.runtime import cancel_and_wait
 from flockmq_broker.api.topics import is_id
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from aiohttp import web
 
     from flockmq.features.history.recent_events import EventJournal
+    from flockmq.models.publishing.operator_identity import OperatorIdentity
     from flockmq_agent.core.parts.base import CurrentValues
-    from flockmq_agent.models.publishing.operator_identity import OperatorIdentity
     from flockmq_broker.api.node import BrokerNode
 
 STOPPED: Final = "the device is stopping, and nothing was published"

@@ -41,9 +41,9 @@ if TYPE_CHECKING:
     from flockmq.features.history.recorder import HistoryRecorder
     from flockmq.features.http.page.plan import FloorPlan
     from flockmq.features.http.page.rollbacks import RollbackRunner
+    from flockmq.models.publishing.operator_identity import OperatorIdentity
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.core.parts.base import CurrentValues, Drills
-    from flockmq_agent.models.publishing.operator_identity import OperatorIdentity
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import BrokerNode
 

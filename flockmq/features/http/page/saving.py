@@ -27,10 +27,10 @@ from flockmq_broker.api.topics import Id  # noqa: TC001 - msgspec reads the anno
 
 if TYPE_CHECKING:
     from flockmq.features.history.recent_events import EventJournal
+    from flockmq.models.publishing.operator_identity import OperatorIdentity
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.signed_documents.access import FleetAccess
-    from flockmq_agent.models.publishing.operator_identity import OperatorIdentity
 
 
 class _SaveRequest(msgspec.Struct, forbid_unknown_fields=True):
@@ -64,7 +64,7 @@ class SaveRoute:
 
     @cached_property
     def _access(self) -> FleetAccess:
-        from flockmq_agent.models.publishing.node_access import NodeAccess  # noqa: PLC0415 - few pages save
+        from flockmq.models.publishing.node_access import NodeAccess  # noqa: PLC0415 - few pages save
 
         identity = self._operator.folder if self._operator else None
         return NodeAccess(

@@ -25,10 +25,10 @@ from flockmq.features.learning.refit.scoring import (
     right_answers,
 )
 from flockmq.features.learning.refit.similarity import is_repetition, sketch_of
+from flockmq.models.packing.builder import load
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.engine.tensors.named_arrays import arrays_of
-from flockmq_agent.models.packing.builder import load
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

@@ -12,8 +12,8 @@ from flockmq.features.learning.refit.messages import (
     AddressedRequest,
     Reply,
 )
+from flockmq.models.publishing.device_calls import DeviceCalls, NoServiceError
 from flockmq_agent.contract.errors import NoDevice
-from flockmq_agent.models.publishing.device_calls import DeviceCalls, NoServiceError
 from flockmq_broker.api.runtime import wall_ms
 
 if TYPE_CHECKING:

@@ -19,24 +19,24 @@ from flockmq.features.learning.refit.classifier import (
 from flockmq.features.learning.refit.layers.linear import NoLinearLayerError
 from flockmq.features.learning.refit.limits import CHANGE_VALUES_MAX
 from flockmq.features.offloading.cutting.stages import StagePlan, cut
-from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.models.file_digests import digests_of
-from flockmq_agent.models.manifest import Variant
-from flockmq_agent.models.packing.builder import (
+from flockmq.models.packing.builder import (
     VersionDescription,
     check_sample,
     load,
     make_sample,
 )
-from flockmq_agent.models.packing.deltas import add_deltas, make_deltas
+from flockmq.models.packing.deltas import add_deltas, make_deltas
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.models.file_digests import digests_of
+from flockmq_agent.models.manifest import Variant
 
 if TYPE_CHECKING:
     from flockmq.features.learning.refit.layers.linear import LinearLayer
+    from flockmq.models.packing.deltas import DeltaAttempt
     from flockmq_agent.core.interfaces.backend import Array
     from flockmq_agent.engine.model_kinds import Kind
     from flockmq_agent.models.manifest import Draft
     from flockmq_agent.models.packages.package import Package
-    from flockmq_agent.models.packing.deltas import DeltaAttempt
 
 DIFFERENCE_MAX: Final = 0.1
 """Relative distance up to which two files have the same last layer. Quantising moves it less. An estimate."""

@@ -23,6 +23,13 @@ import numpy as np
 from flockmq.features.offloading.cutting.onnx_file import OnnxFile
 from flockmq.features.offloading.cutting.tensor_matching import cut_at_same_values
 from flockmq.features.offloading.cutting.tflite_file import TfliteFile
+from flockmq.models.packing.builder import (
+    difference,
+    load,
+    make_sample,
+    tensor_of,
+    tensors_of,
+)
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import (
     InferenceError,
@@ -45,13 +52,6 @@ from flockmq_agent.models.manifest import (
     Variant,
     manifest_of_stage,
 )
-from flockmq_agent.models.packing.builder import (
-    difference,
-    load,
-    make_sample,
-    tensor_of,
-    tensors_of,
-)
 from flockmq_agent.models.rollout.trial import sample_features
 from flockmq_broker.api.topics import is_id
 
@@ -59,8 +59,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from flockmq.features.offloading.cutting.model_file import CuttableFile
+    from flockmq.models.packing.builder import VersionDescription
     from flockmq_agent.core.interfaces.backend import Backend, FloatArray
-    from flockmq_agent.models.packing.builder import VersionDescription
 
 EXPECTED_MAX: Final = 128
 """Maximum number of output values in a stage's sample: at most 2 KB in the manifest."""

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import numpy as np
 
 from flockmq.features.offloading.cutting.onnx_file import OnnxFile, channels_last
+from flockmq.models.packing.builder import load
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.engine.model_kinds import Kind
-from flockmq_agent.models.packing.builder import load
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -13,16 +13,16 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
+from flockmq.models.publishing.node_access import NodeAccess
+from flockmq.models.publishing.signing import topics_of
+from flockmq.models.publishing.site_rollout import FILES_PREFIX
+from flockmq.models.publishing.upload import upload
 from flockmq_agent.contract.errors import AgentError, ModelMissing
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.models.file_digests import sha256_of
 from flockmq_agent.models.limits import CHUNK_BYTES_MAX
 from flockmq_agent.models.manifest import InvalidManifestError, read_manifest
-from flockmq_agent.models.publishing.node_access import NodeAccess
-from flockmq_agent.models.publishing.signing import topics_of
-from flockmq_agent.models.publishing.site_rollout import FILES_PREFIX
-from flockmq_agent.models.publishing.upload import upload
 from flockmq_broker.api.errors import FlockmqError
 from flockmq_broker.api.runtime import get_logger, time_limit
 from flockmq_broker.api.security import (

@@ -10,11 +10,11 @@ from flockmq.cli.output.text import print_json
 from flockmq.features.cameras import sensor as camera
 from flockmq.features.mqtt_sensors import sensor as mqtt
 from flockmq.features.mqtt_sensors.mappings.options import MappingOptions, read_position_options
+from flockmq.models.packing.case_file import read_cases
 from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.core.config.device_config import Config, load
 from flockmq_agent.core.config.tables.inputs import CameraInput, PicturesInput
 from flockmq_agent.inference.local.picture_input import PictureSource
-from flockmq_agent.models.packing.case_file import read_cases
 from tests.agent.core.config.device_toml import written
 from tests.support.program import assert_one_line, run_cli
 

@@ -7,6 +7,7 @@ import shutil
 import msgspec
 import pytest
 
+from flockmq.models.publishing.node_access import NodeAccess
 from flockmq_agent.core.signed_documents.kinds import key_of
 from flockmq_agent.core.signed_documents.own_documents import remember_setting
 from flockmq_agent.core.signed_documents.resigning import is_signed_again, sign_again
@@ -15,7 +16,6 @@ from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.fleet.settings.setting import Setting
 from flockmq_agent.models.manifest import encode_manifest
-from flockmq_agent.models.publishing.node_access import NodeAccess
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.folder import CERTIFICATE_FILE
 from flockmq_broker.security.identity.member import DAY_MS, Role

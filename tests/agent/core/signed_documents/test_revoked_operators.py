@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from flockmq.models.publishing.node_access import NodeAccess
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
 from flockmq_agent.core.signed_documents.deferred_writes import WriteRetrier
 from flockmq_agent.core.signed_documents.history import PAST_MAX, ManifestHistory
@@ -19,7 +20,6 @@ from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.fleet.settings.setting import Setting
 from flockmq_agent.models.manifest import encode_manifest
-from flockmq_agent.models.publishing.node_access import NodeAccess
 from flockmq_agent.world.reducer import World
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role

@@ -2,9 +2,9 @@
 
 import json
 
+from flockmq.models.publishing.node_access import NodeAccess
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
-from flockmq_agent.models.publishing.node_access import NodeAccess
 
 HALL = "flockmq-hall-map"
 

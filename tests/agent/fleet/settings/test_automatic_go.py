@@ -2,9 +2,9 @@
 
 import pytest
 
+from flockmq.models.publishing.node_access import NodeAccess
 from flockmq_agent.fleet.settings import publishing
 from flockmq_agent.fleet.stop_signal.keeper import PermitKeeper
-from flockmq_agent.models.publishing.node_access import NodeAccess
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import DAY_MS, Role
 from tests.agent.core.signed_documents.devices import running

@@ -8,12 +8,12 @@ import pytest
 from flockmq.cli.commands.model.history import _conflict
 from flockmq.device import Device
 from flockmq.features.history.part import HistoryPart
+from flockmq.models.publishing.node_access import NodeAccess
 from flockmq_agent.contract.errors import NoDevice, SettingError
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, NeighbourConfig
 from flockmq_agent.core.signed_documents import retained
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
-from flockmq_agent.models.publishing.node_access import NodeAccess
 from flockmq_broker.base.errors import SecretUnusable
 from tests.broker.node.fleet import start
 from tests.support.slow_disk import slow_down_writes

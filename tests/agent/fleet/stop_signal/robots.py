@@ -5,9 +5,9 @@ import json
 from contextlib import asynccontextmanager
 
 from flockmq.cli.apps.demo.starter import Starter
+from flockmq.models.publishing.node_access import NodeAccess
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
-from flockmq_agent.models.publishing.node_access import NodeAccess
 from flockmq_broker.api.runtime import cancel_and_wait
 from tests.support.waiting import until
 

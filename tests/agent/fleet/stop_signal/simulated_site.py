@@ -89,7 +89,7 @@ class SimulatedSite:
         publishing = code.agent("fleet.settings.publishing")
 
         async def publish():
-            access = code.agent("models.publishing.node_access").NodeAccess(
+            access = code.models("publishing.node_access").NodeAccess(
                 here.node, None, here._current_values
             )
             change = publishing.SettingChange("flockmq-stop", value, device=device)

@@ -19,8 +19,8 @@ from flockmq.cli.apps.hall.policy import (
 )
 from flockmq.cli.apps.hall.referee import ROUNDING_MPS
 from flockmq.cli.commands.hall.hall import read_hall
+from flockmq.models.packing import builder
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.models.packing import builder
 from tools.hall_files import SPEED, speed_model
 
 

@@ -13,11 +13,11 @@ from flockmq.cli.apps.swarm.folder import SwarmFolder
 from flockmq.cli.apps.swarm.pack_options import PackOptions
 from flockmq.cli.apps.swarm.template import create_swarm
 from flockmq.cli.commands.swarm import compared_versions, publish
+from flockmq.models.publishing.lineage import Lineage
 from flockmq.testing import LocalFleet
 from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.models.packages.package import read_package
-from flockmq_agent.models.publishing.lineage import Lineage
 from tests.project.docs.pages import append
 from tests.support.paths import ROOT
 from tests.support.program import assert_one_line, output_of, run_cli

@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 
 from flockmq.cli.commands.model.learning import refit_folder
+from flockmq.models.packing.builder import load
 from flockmq_agent.engine.model_options import Classes
 from flockmq_agent.models.packages.package import read_package
-from flockmq_agent.models.packing.builder import load
 from tests.features.learning.refit.classifiers import (
     MODEL_OPTIONS,
     accuracy,

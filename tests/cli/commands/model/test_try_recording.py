@@ -11,8 +11,8 @@ from flockmq.cli.commands.model import comparison
 from flockmq.cli.commands.model.comparison import Comparison
 from flockmq.cli.commands.model.recorded_device import ModelRun, ReplayedResult
 from flockmq.device import Device
+from flockmq.models.packing.builder import load
 from flockmq_agent.contract.typed_names import id_for
-from flockmq_agent.models.packing.builder import load
 from tests.agent.models.follow import DENSE, OTHER
 from tests.agent.world.floor_messages import layout, pose, scan, thing
 from tests.agent.world.world_inputs import SITE, WALL_MS

@@ -6,9 +6,9 @@ import json
 
 from onnx import TensorProto, helper
 
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.models.manifest import RolloutPolicy
 from flockmq_agent.models.packages.package import write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from tests.agent.engine.onnx_models import build
 from tests.agent.models.follow import payload
 from tests.support.waiting import until

@@ -19,13 +19,13 @@ from bench.warehouse.hall import ROBOT
 from bench.warehouse.motor import Motor
 from bench.warehouse.stand_ins import Topics
 from flockmq import Device, Observation, Sighting
+from flockmq.models.packing.builder import VersionDescription, pack
+from flockmq.models.publishing.node_access import NodeAccess
 from flockmq.testing.network import Network, _End
 from flockmq_agent.contract.catch_up import CAUGHT_UP
 from flockmq_agent.fleet.settings.publishing import publish_go_unless_stopped
 from flockmq_agent.models.manifest import RolloutPolicy
 from flockmq_agent.models.packages.package import write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
-from flockmq_agent.models.publishing.node_access import NodeAccess
 from flockmq_broker.server.clients.connection import Connection
 from tests.agent.models.follow import payload
 from tests.support.waiting import until

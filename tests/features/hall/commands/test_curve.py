@@ -76,7 +76,7 @@ PROGRAM = """
 import asyncio, sys
 from flockmq import Device
 from flockmq_agent.fleet.settings.publishing import publish_go_unless_stopped
-from flockmq_agent.models.publishing.node_access import NodeAccess
+from flockmq.models.publishing.node_access import NodeAccess
 
 async def main():
     scan = b'{"objects": [], "covers": [[-9, -9], [9, -9], [9, 9], [-9, 9]]}'

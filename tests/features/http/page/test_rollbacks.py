@@ -12,6 +12,10 @@ import pytest
 
 from flockmq.device import Device
 from flockmq.features.http.part import HttpPart
+from flockmq.models.publishing import rollback, signing
+from flockmq.models.publishing.history import read_published
+from flockmq.models.publishing.node_access import NodeAccess
+from flockmq.models.publishing.signing import read_signed_manifest
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
@@ -22,10 +26,6 @@ from flockmq_agent.core.config.device_config import (
 )
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
-from flockmq_agent.models.publishing import rollback, signing
-from flockmq_agent.models.publishing.history import read_published
-from flockmq_agent.models.publishing.node_access import NodeAccess
-from flockmq_agent.models.publishing.signing import read_signed_manifest
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.identity.member import Role

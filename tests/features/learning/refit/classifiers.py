@@ -5,10 +5,10 @@ from ai_edge_litert import schema_py_generated as schema
 from onnx import TensorProto, helper, numpy_helper
 
 from flockmq.features.learning.refit.limits import CHANGE_VALUES_MAX
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.engine.model_options import Classes, ModelOptions
 from flockmq_agent.models.manifest import RolloutPolicy
 from flockmq_agent.models.packages.package import read_package, write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from tests.agent.engine.onnx_models import build
 from tools.tflite_builder import Builder, packed, with_signature
 

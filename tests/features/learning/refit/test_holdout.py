@@ -10,7 +10,7 @@ from flockmq.features.learning.refit.holdout import Candidate, Origin, hold_back
 from flockmq.features.learning.refit.messages import Counted, Quality, Verified
 from flockmq.features.learning.refit.next_version import next_version
 from flockmq.features.learning.refit.outcome import Outcome
-from flockmq_agent.models.packing.builder import load
+from flockmq.models.packing.builder import load
 from tests.features.learning.refit import classifiers
 from tests.features.learning.refit.virtual_devices import VirtualFleet, fitter_of
 

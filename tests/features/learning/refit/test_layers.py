@@ -4,10 +4,10 @@ from onnx import TensorProto, helper
 
 from flockmq.features.learning.refit.classifier import open_layer
 from flockmq.features.learning.refit.next_version import check_layers
+from flockmq.models.packing.builder import load
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.engine.model_kinds import kind_of
 from flockmq_agent.engine.model_options import AS_DECLARED
-from flockmq_agent.models.packing.builder import load
 from tests.agent.engine.onnx_models import build
 from tests.features.learning.refit.classifiers import (
     FEATURES,

@@ -4,10 +4,10 @@ import pytest
 
 from flockmq.features.learning.refit.classifier import version_id
 from flockmq.features.learning.refit.next_version import check_layers, next_version
+from flockmq.models.packing.case_file import read_cases
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.packages.package import read_package, write_package
-from flockmq_agent.models.packing.case_file import read_cases
 from tests.features.learning.refit.classifiers import (
     FEATURES,
     NAMES,

@@ -14,7 +14,7 @@ from flockmq.features.learning.refit.messages import (
 )
 from flockmq.features.learning.refit.next_version import next_version
 from flockmq.features.learning.refit.outcome import NoRefitError, Outcome
-from flockmq_agent.models.packing.builder import load
+from flockmq.models.packing.builder import load
 from tests.features.learning.refit.classifiers import (
     FILES,
     NAMES,

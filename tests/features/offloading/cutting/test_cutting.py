@@ -14,11 +14,11 @@ from flockmq.features.offloading.cutting.stages import (
     split_compiled,
 )
 from flockmq.features.offloading.cutting.tflite_file import TfliteFile
+from flockmq.models.packing.builder import VersionDescription, load, pack
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.engine.runtimes.tflite import RUNTIMES
 from flockmq_agent.models.manifest import RolloutPolicy, StageRequirements
-from flockmq_agent.models.packing.builder import VersionDescription, load, pack
 from tests.agent.engine import tiny_models
 from tests.agent.models.follow import DATA
 from tests.support.paths import SHIPPED_MODELS

@@ -8,11 +8,11 @@ import pytest
 
 from flockmq.features.offloading.cutting.onnx_file import OnnxFile
 from flockmq.features.offloading.cutting.stages import cut, open_file
+from flockmq.models.packing.builder import VersionDescription, load, pack
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.engine.runtimes.onnx import find_runtime
 from flockmq_agent.models.manifest import RolloutPolicy
-from flockmq_agent.models.packing.builder import VersionDescription, load, pack
 
 pytest.importorskip("onnxruntime", reason="runs the stages")
 pytestmark = pytest.mark.skipif(

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 from flockmq.device import Device
+from flockmq.models.packing.builder import VersionDescription, pack
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.factories import call_factory
@@ -15,7 +16,6 @@ from flockmq_agent.core.interfaces.features import INSTEAD, Features
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.manifest import RolloutPolicy
 from flockmq_agent.models.packages.package import write_package
-from flockmq_agent.models.packing.builder import VersionDescription, pack
 from tests.agent.models.follow import payload
 from tests.project.docs.pages import (
     append,

@@ -13,11 +13,11 @@ from flockmq.cli.commands.model.learning.examples import find_examples, read_exa
 from flockmq.cli.output.text import count_of, print_line
 from flockmq.features.learning.label_space import FEATURES_MAX, LabelFileError, LabelSpace
 from flockmq.features.learning.votes import MAKER, LabelVotes
+from flockmq.models.packing.builder import load
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.engine.model_kinds import SOURCE_KINDS
 from flockmq_agent.models.file_digests import digests_of
-from flockmq_agent.models.packing.builder import load
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -25,6 +25,8 @@ from flockmq.features.learning.refit.fleet_calls import exchange_with_fleet
 from flockmq.features.learning.refit.next_version import check_layers, next_version
 from flockmq.features.learning.refit.outcome import NoRefitError
 from flockmq.features.learning.refit.rounds import Refit
+from flockmq.models.publishing.device_calls import devices_with
+from flockmq.models.publishing.signing import topics_of
 from flockmq_agent.contract.errors import ModelUnusable, NoDevice
 from flockmq_agent.core.config.paths import path_exists
 from flockmq_agent.core.signed_documents.retained import fetch_retained
@@ -35,8 +37,6 @@ from flockmq_agent.models.packages.package import (
     check_publishable,
     write_package,
 )
-from flockmq_agent.models.publishing.device_calls import devices_with
-from flockmq_agent.models.publishing.signing import topics_of
 
 if TYPE_CHECKING:
     from flockmq.cli.connection.connect import Target

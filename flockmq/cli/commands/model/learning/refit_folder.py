@@ -30,7 +30,7 @@ from flockmq.features.learning.refit.fitter import Fitter
 from flockmq.features.learning.refit.holdout import Origin
 from flockmq.features.learning.refit.limits import ROUNDS
 from flockmq.features.learning.refit.outcome import NoRefitError, Outcome, choose_classes
-from flockmq_agent.models.packing.builder import load
+from flockmq.models.packing.builder import load
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

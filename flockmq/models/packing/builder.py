@@ -16,6 +16,13 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 import msgspec
 import numpy as np
 
+from flockmq.models.packing.case_file import check_case_names, run_cases
+from flockmq.models.packing.onnx_weights import embed_weights
+from flockmq.models.packing.open_lengths import has_open_length
+from flockmq.models.packing.random_outputs import (
+    find_random_spans,
+    may_draw_at_random,
+)
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import (
     InferenceError,
@@ -44,13 +51,6 @@ from flockmq_agent.models.manifest import (
     TensorForm,
     Tensors,
     Variant,
-)
-from flockmq_agent.models.packing.case_file import check_case_names, run_cases
-from flockmq_agent.models.packing.onnx_weights import embed_weights
-from flockmq_agent.models.packing.open_lengths import has_open_length
-from flockmq_agent.models.packing.random_outputs import (
-    find_random_spans,
-    may_draw_at_random,
 )
 from flockmq_agent.models.rollout.trial import sample_features, shape_mismatch
 

@@ -28,18 +28,18 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 from msgspec import Meta
 
+from flockmq.models.publishing.history import remember
+from flockmq.models.publishing.lineage import summary_of
+from flockmq.models.publishing.signing import (
+    PublishResult,
+    sign_package,
+)
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.signed_documents.backbone import open_backbone_session, save
 from flockmq_agent.core.signed_documents.kinds import MODEL
 from flockmq_agent.core.signed_documents.retained import FleetSnapshot, retain
 from flockmq_agent.models.limits import CHUNKS_MAX
 from flockmq_agent.models.manifest import InvalidManifestError, read_manifest
-from flockmq_agent.models.publishing.history import remember
-from flockmq_agent.models.publishing.lineage import summary_of
-from flockmq_agent.models.publishing.signing import (
-    PublishResult,
-    sign_package,
-)
 from flockmq_broker.api.topics import classify, model_topic
 
 if TYPE_CHECKING:

@@ -14,6 +14,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from flockmq.models.publishing.consent import with_earlier_consent
+from flockmq.models.publishing.history import note_states, remember
+from flockmq.models.publishing.lineage import Lineage
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.pending_change import OutcomeUnknown
 from flockmq_agent.core.signed_documents.resigning import sign_again
@@ -28,9 +31,6 @@ from flockmq_agent.models.manifest import (
     manifest_from_draft,
     read_manifest,
 )
-from flockmq_agent.models.publishing.consent import with_earlier_consent
-from flockmq_agent.models.publishing.history import note_states, remember
-from flockmq_agent.models.publishing.lineage import Lineage
 from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import DAY_MS

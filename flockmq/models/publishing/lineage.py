@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
+from flockmq.models.publishing.history import read_published
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
@@ -28,7 +29,6 @@ from flockmq_agent.models.manifest import (
     read_manifest,
     status_name,
 )
-from flockmq_agent.models.publishing.history import read_published
 from flockmq_agent.models.rollout.canary_selection import BAD, RUNNING
 from flockmq_broker.api.topics import classify, model_topic, parse
 

@@ -13,31 +13,31 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from flockmq_agent.contract.errors import ModelMissing, ModelUnusable, NoDevice
-from flockmq_agent.contract.pending_change import OutcomeUnknown
-from flockmq_agent.core.signed_documents.retained import fetch_retained
-from flockmq_agent.core.signed_documents.signer import Signer
-from flockmq_agent.models.manifest import RolloutPolicy
-from flockmq_agent.models.packages.package import read_package
-from flockmq_agent.models.publishing.history import REJECTED, read_published
-from flockmq_agent.models.publishing.lineage import Lineage, tried_versions
-from flockmq_agent.models.publishing.signing import (
+from flockmq.models.publishing.history import REJECTED, read_published
+from flockmq.models.publishing.lineage import Lineage, tried_versions
+from flockmq.models.publishing.signing import (
     PublishResult,
     SignedVersion,
     publish_signed,
     sign_version,
     topics_of,
 )
-from flockmq_agent.models.publishing.upload import UploadResult, upload
+from flockmq.models.publishing.upload import UploadResult, upload
+from flockmq_agent.contract.errors import ModelMissing, ModelUnusable, NoDevice
+from flockmq_agent.contract.pending_change import OutcomeUnknown
+from flockmq_agent.core.signed_documents.retained import fetch_retained
+from flockmq_agent.core.signed_documents.signer import Signer
+from flockmq_agent.models.manifest import RolloutPolicy
+from flockmq_agent.models.packages.package import read_package
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from flockmq.models.publishing.history import PublishedVersion
     from flockmq_agent.core.signed_documents.access import FleetAccess
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
     from flockmq_agent.models.manifest import Manifest
     from flockmq_agent.models.packages.package import Package
-    from flockmq_agent.models.publishing.history import PublishedVersion
 
 ROLLBACK_DAYS: Final = 365.0
 """Default number of days for which devices may adopt the republished version."""

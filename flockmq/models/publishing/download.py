@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from flockmq.models.publishing.device_calls import ANSWER_S, DeviceCalls
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.models.file_digests import sha256_of
 from flockmq_agent.models.limits import ASK_CHUNKS_MAX
-from flockmq_agent.models.publishing.device_calls import ANSWER_S, DeviceCalls
 from flockmq_agent.models.transfer.chunks import (
     SERVICE,
     ChunkInvalid,

@@ -4,13 +4,13 @@ from random import Random
 
 import pytest
 
+from flockmq.models.packing.deltas import add_deltas, make_deltas
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.models.file_digests import digests_of
 from flockmq_agent.models.limits import DELTAS_MAX
 from flockmq_agent.models.manifest import Draft
 from flockmq_agent.models.packages.package import read_package, write_package
 from flockmq_agent.models.packages.package_folder import PackageFolder
-from flockmq_agent.models.packing.deltas import add_deltas, make_deltas
 from flockmq_agent.models.transfer.delta import apply_delta
 from tests.agent.models.versions import NEW, changed, draft
 

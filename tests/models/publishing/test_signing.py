@@ -1,9 +1,9 @@
 """Signs versions when the fleet knows a later model key than the operator's folder has."""
 
+from flockmq.models.publishing.signing import sign_version
 from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.models.manifest import encode_manifest
-from flockmq_agent.models.publishing.signing import sign_version
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.folder import AUTHORITY_FILE, MODEL_KEY_FILE
 from flockmq_broker.security.identity.limits import DAY_MS

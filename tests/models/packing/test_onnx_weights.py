@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 
 from bench.models.onnx_file import FLOAT, dense, model, node, number, part, value
+from flockmq.models.packing.onnx_weights import embed_weights
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.engine.runtimes.onnx import find_runtime
-from flockmq_agent.models.packing.onnx_weights import embed_weights
 from tests.agent.engine import tiny_models
 
 WEIGHTS = tiny_models.WEIGHTS.T.astype("<f4")

@@ -6,6 +6,8 @@ import msgspec
 import pytest
 
 from flockmq.cli.commands.model.version_notes import notes_on
+from flockmq.models.publishing.lineage import EARLIER_BYTES_MAX
+from flockmq.models.publishing.signing import sign_package
 from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
 from flockmq_agent.contract.messages import ModelStatus, encode
 from flockmq_agent.core.signed_documents.history import TriedVersion
@@ -23,8 +25,6 @@ from flockmq_agent.models.manifest import (
     encode_manifest,
     read_manifest,
 )
-from flockmq_agent.models.publishing.lineage import EARLIER_BYTES_MAX
-from flockmq_agent.models.publishing.signing import sign_package
 from flockmq_broker.api.security import write_envelope
 from tests.agent.models.manifests import manifest
 

@@ -6,17 +6,17 @@ import msgspec
 import numpy as np
 import pytest
 
-from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.engine.model_kinds import Kind
-from flockmq_agent.engine.runtimes.tflite_schema import load_schema
-from flockmq_agent.models.manifest import RolloutPolicy, Sample
-from flockmq_agent.models.packing import builder, random_outputs
-from flockmq_agent.models.packing.builder import (
+from flockmq.models.packing import builder, random_outputs
+from flockmq.models.packing.builder import (
     VersionDescription,
     check_sample,
     load,
     pack,
 )
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.engine.model_kinds import Kind
+from flockmq_agent.engine.runtimes.tflite_schema import load_schema
+from flockmq_agent.models.manifest import RolloutPolicy, Sample
 from flockmq_agent.models.rollout.trial import sample_features
 from tests.support.paths import DATA
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, NamedTuple
 
-from flockmq_agent.models.publishing.history import FOLDER
+from flockmq.models.publishing.history import FOLDER
 from flockmq_broker.api.errors import IdentityUnusable
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.security import (

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import msgspec
 
+from flockmq.models.publishing.device_calls import ANSWER_S, DeviceCalls
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.text.printable import printable
-from flockmq_agent.models.publishing.device_calls import ANSWER_S, DeviceCalls
 from flockmq_agent.models.rollout.upload_receiver import SERVICE as OFFER
 from flockmq_agent.models.rollout.upload_receiver import OfferReply
 from flockmq_agent.models.transfer.chunks import SERVICE as CHUNKS

@@ -8,18 +8,18 @@ import pytest
 
 from bench.models.onnx_file import dense
 from flockmq.cli.commands.doctor.device_toml import check_models
+from flockmq.models.packing.builder import (
+    VersionDescription,
+    check_sample,
+    load,
+    pack,
+)
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.manifest import RolloutPolicy
 from flockmq_agent.models.packages import package_folder
 from flockmq_agent.models.packages.package import read_package, write_package
 from flockmq_agent.models.packages.package_folder import PackageFolder
-from flockmq_agent.models.packing.builder import (
-    VersionDescription,
-    check_sample,
-    load,
-    pack,
-)
 from tests.agent.engine import tiny_models
 from tests.agent.models.follow import DATA
 from tests.support.paths import SHIPPED_MODELS

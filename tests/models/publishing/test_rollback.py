@@ -6,6 +6,11 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 
+from flockmq.models.publishing import rollback
+from flockmq.models.publishing.history import note_states, remember
+from flockmq.models.publishing.lineage import Lineage
+from flockmq.models.publishing.rollback import PreparedRollback, prepare_rollback
+from flockmq.models.publishing.signing import SignedVersion, sign_version
 from flockmq_agent.contract.errors import ModelMissing, NoDevice
 from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
 from flockmq_agent.contract.messages import ModelStatus, decode, encode
@@ -20,11 +25,6 @@ from flockmq_agent.models.manifest import (
     Variant,
     encode_manifest,
 )
-from flockmq_agent.models.publishing import rollback
-from flockmq_agent.models.publishing.history import note_states, remember
-from flockmq_agent.models.publishing.lineage import Lineage
-from flockmq_agent.models.publishing.rollback import PreparedRollback, prepare_rollback
-from flockmq_agent.models.publishing.signing import SignedVersion, sign_version
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
 from tests.agent.models.manifests import manifest

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from flockmq.models.publishing.lineage import short_digest
 from flockmq_agent.models.declared_inputs import declared_inputs
 from flockmq_agent.models.manifest import EarlierConsent
-from flockmq_agent.models.publishing.lineage import short_digest
 
 if TYPE_CHECKING:
+    from flockmq.models.publishing.lineage import Lineage
     from flockmq_agent.models.manifest import Draft, Manifest
-    from flockmq_agent.models.publishing.lineage import Lineage
 
 
 def with_earlier_consent(manifest: Manifest, lineage: Lineage) -> Manifest:
