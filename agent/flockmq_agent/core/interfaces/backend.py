@@ -19,7 +19,7 @@ import math
 from enum import StrEnum
 from functools import cache
 from itertools import count
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
@@ -120,6 +120,9 @@ class StateKind(StrEnum):
     """The model is a streaming one: each inference continues the last."""
 
 
+Bounds: TypeAlias = tuple[tuple[float, float], ...]
+
+
 class TensorInfo(NamedTuple):
     """A tensor as declared in the model file.
 
@@ -151,6 +154,11 @@ class TensorInfo(NamedTuple):
     """Whether the file has a scale that is not applied, since the model's package declares the integers."""
     is_bgr: bool = False
     """For an input that takes a picture: whether the model's package puts blue first and red last."""
+    bounds: Bounds = ()
+    """For an output: the minimum and maximum to which the model's package clips it.
+
+    One pair applies to all elements. Otherwise there is one pair for each element of the last dimension.
+    """
 
     @property
     def float_bytes(self) -> int:
