@@ -15,13 +15,12 @@ PARALLEL := -n $(shell expr 2 \* $(CPUS) + 1) --dist worksteal
 # Lints the page's JavaScript. npx fetches it once, into its own cache.
 BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.13
 HERE := not docker and not tflite_runtime
-BENCHMARKS := swarm team rovers pilot heal rules loop robot radio placement sites backbone mosquitto clients broker mqtt5 chain amqtt \
-  tags durability memory cameras warehouse board shift infer models results together learn walkers lenses attacks writers \
-  path reading names detectors export
+BENCHMARKS := swarm team rovers pilot heal loop radio backbone mosquitto clients broker chain amqtt durability memory cameras \
+  warehouse board shift infer models results together learn walkers lenses attacks detectors export
 # The README quotes these, so they run three times.
 HEADLINES := rovers memory models
 # These replay recordings that are not part of the project, each from the folder of its name in DATA.
-REPLAYS := frames tracker floor calibration
+REPLAYS := tracker floor calibration
 
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE

@@ -1,7 +1,7 @@
 """Benchmarks that compare flockmq with its alternatives; run `python -m bench NAME`. This package is not shipped.
 
 `benchmarks/` has one module for each NAME. The other folders hold support code: `common/` for all benchmarks,
-`systems/` for `chain` and `tags`, `brokers/` for `mosquitto`, `fleets/` for `heal`, `models/` for
+`systems/` for `chain`, `brokers/` for `mosquitto`, `fleets/` for `heal`, `models/` for
 `models`, `inference/` for `infer`, and `attackers/` for `attacks`.
 """
 

@@ -28,19 +28,12 @@ NAMES: Final = (
     "chain",
     "heal",
     "memory",
-    "writers",
-    "names",
     "durability",
     "broker",
-    "path",
-    "reading",
-    "rules",
-    "mqtt5",
     "amqtt",
     "swarm",
     "team",
     "rovers",
-    "tags",
     "attacks",
     "infer",
     "cameras",
@@ -52,18 +45,15 @@ NAMES: Final = (
     "together",
     "results",
     "learn",
-    "placement",
-    "sites",
     "backbone",
     "walkers",
     "loop",
-    "robot",
     "radio",
     "warehouse",
     "board",
     "shift",
 )
-REPLAYS: Final = ("tracker", "floor", "calibration", "frames")
+REPLAYS: Final = ("tracker", "floor", "calibration")
 """The benchmarks that replay recordings, which are not part of the project."""
 SPECIAL_OPTIONS: Final = {
     "data": (*REPLAYS, "shift"),
@@ -72,7 +62,7 @@ SPECIAL_OPTIONS: Final = {
     "seconds": ("shift", "warehouse", "board", "rovers", "team"),
 }
 """By option: the benchmarks that take it."""
-SUITES_OF_MOSQUITTO: Final = ("clients", "broker", "mqtt5")
+SUITES_OF_MOSQUITTO: Final = ("clients", "broker")
 
 
 async def _run(

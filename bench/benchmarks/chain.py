@@ -36,7 +36,7 @@ from bench.systems.zenoh import Zenoh
 if TYPE_CHECKING:
     from bench.systems.row import Row, System
 
-__all__ = ["QUICK", "RATES", "ChainPlan", "MeasuredSystem", "measure", "run"]
+__all__ = ["run"]
 
 RATES: Final = (200, 2_000)
 _WARM_UP: Final = 4_000
@@ -114,13 +114,8 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     return result
 
 
-async def measure(
-    chosen: list[System], plan: ChainPlan, result: BenchResult
-) -> dict[str, MeasuredSystem]:
-    """Start these systems, measure them in alternating windows, and add the figures to `result`.
-
-    Returns the windows of each system by its name.
-    """
+async def measure(chosen: list[System], plan: ChainPlan, result: BenchResult) -> None:
+    """Start these systems, measure them in alternating windows, and add the figures to `result`."""
     candidates: list[MeasuredSystem] = []
     for system in chosen:
         missing = system.missing()
@@ -144,7 +139,6 @@ async def measure(
         )
     for candidate in candidates:
         _report(candidate, result)
-    return {candidate.system.name: candidate for candidate in candidates}
 
 
 async def _start(system: System, candidates: list[MeasuredSystem]) -> None:

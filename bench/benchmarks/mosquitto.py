@@ -1,8 +1,8 @@
-"""`mosquitto`: compares devices with Mosquitto as brokers for MQTT clients. `SUITES` has four sets of rows.
+"""`mosquitto`: compares devices with Mosquitto as brokers for MQTT clients. `SUITES` has three sets of rows.
 
 - `mosquitto` has publishers at QoS 1 and full speed, each with a subscriber of its own.
 - `clients` uses paho and Mosquitto's own clients, at one broker and across three in a row, where Mosquitto bridges.
-- `broker` and `mqtt5` use minimal clients, so that the broker sets the pace. `broker` includes amqtt.
+- `broker` uses minimal clients, so that the broker sets the pace. It includes amqtt.
 
 Payloads have 120 to 130 bytes. A device is `flockmq run` with default settings, so it syncs its disk before it
 acknowledges; put the directory for temporary files on a real disk. Mosquitto has no persistence and no queue limits.
@@ -55,7 +55,6 @@ class Row(NamedTuple):
 _THREE: Final = Setup(length=3)
 _BOTH_PORTS: Final = ("flockmq", AMQTT_PORT, "mosquitto")
 _ALL: Final = ("flockmq", "mosquitto", "amqtt")
-_MQTT5: Final = partial(raw_client, mqtt5=True)
 SUITES: Final = {
     "mosquitto": {
         "one_client": Row(
@@ -90,11 +89,6 @@ SUITES: Final = {
         "uncached_topics": Row(
             partial(raw_client, qos=0, topics=60_000, subscriptions=10_000), 60_000
         ),
-    },
-    "mqtt5": {
-        "qos0": Row(partial(_MQTT5, qos=0), 100_000),
-        "qos1": Row(partial(_MQTT5, qos=1), 50_000),
-        "qos1_properties": Row(partial(_MQTT5, qos=1, user_properties=True), 20_000),
     },
 }
 

@@ -40,9 +40,9 @@ class Load(BenchRole):
         self._idle: list[RawClient] = []
         self._named = 0
 
-    def _client(self, *, mqtt5: bool = False) -> RawClient:
+    def _client(self) -> RawClient:
         self._named += 1
-        return RawClient(self._port, f"load-{self._named}", mqtt5=mqtt5)
+        return RawClient(self._port, f"load-{self._named}")
 
     async def subscriptions(self, *, count: int) -> None:
         """Let idle clients subscribe to filters that match none of the published topics."""
@@ -59,13 +59,11 @@ class Load(BenchRole):
         count: int,
         subscribers: int = 1,
         topics: int = 1,
-        mqtt5: bool = False,
-        user_properties: bool = False,
     ) -> dict[str, Any]:
         """Publish as fast as possible; return seconds to the last arrival, and what went wrong."""
         names = [f"load/{number:06}" for number in range(topics)]
-        table = publishes(names, qos, count, mqtt5=mqtt5, user_properties=user_properties)
-        publisher, *others = (self._client(mqtt5=mqtt5) for _ in range(subscribers + 1))
+        table = publishes(names, qos, count)
+        publisher, *others = (self._client() for _ in range(subscribers + 1))
         run = _FullSpeedRun(publisher, others, table, qos)
         try:
             taken_s = run.run()

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from bench.common.processes import BenchFailed
-from flockmq_broker.mqtt import packets, properties
+from flockmq_broker.mqtt import packets
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
@@ -20,43 +20,22 @@ if TYPE_CHECKING:
     Bytes = NDArray[np.uint8]
     Numbers = NDArray[np.uint32]
 
-__all__ = ["PAYLOAD_BYTES", "USER_PROPERTIES", "Received", "acknowledgements", "publishes"]
+__all__ = ["PAYLOAD_BYTES", "Received", "acknowledgements", "publishes"]
 
 PAYLOAD_BYTES: Final = 130
 PACKET_IDS: Final = 60_000
-TRACE_ID: Final = "4bf92f3577b34da6a3ce929d0e0e4736"
-"""A trace id, whose last digits are replaced by the message number."""
-USER_PROPERTIES: Final = {
-    "traceparent": f"00-{TRACE_ID}-00f067aa0ba902b7-01",
-    "source": "gateway-7",
-    "site": "north",
-    "schema": "reading/2",
-    "unit": "celsius",
-}
-_NUMBER_DIGITS: Final = 8
 
 
-def publishes(
-    topics: list[str], qos: int, count: int, *, mqtt5: bool = False, user_properties: bool = False
-) -> Bytes:
+def publishes(topics: list[str], qos: int, count: int) -> Bytes:
     """Return PUBLISH packets numbered from 0, one row each.
 
     Args:
         topics: the topics, which take turns and have equal lengths.
         qos: the QoS of all.
         count: how many.
-        mqtt5: whether to encode them for MQTT 5.
-        user_properties: whether each has USER_PROPERTIES, with a trace id of its own. Only for MQTT 5.
     """
     payload = bytes(PAYLOAD_BYTES)
-    if mqtt5:
-        block = _encoded_properties() if user_properties else b"\0"
-        frames = [
-            packets.publish_frame(qos << 1, packets.string_field(topic), payload, 1, block)
-            for topic in topics
-        ]
-    else:
-        frames = [packets.encode_publish(topic, payload, qos) for topic in topics]
+    frames = [packets.encode_publish(topic, payload, qos) for topic in topics]
     templates = [np.frombuffer(frame, dtype=np.uint8) for frame in frames]
     table = np.stack(templates)[np.arange(count) % len(topics)]
     numbers = np.arange(count, dtype=">u4").view(np.uint8).reshape(count, 4)
@@ -65,23 +44,7 @@ def publishes(
         ids = (np.arange(count) % PACKET_IDS + 1).astype(">u2").view(np.uint8).reshape(count, 2)
         at = _packet_id_at(table[0])
         table[:, at : at + 2] = ids
-    if user_properties:
-        end = frames[0].index(TRACE_ID.encode()) + len(TRACE_ID)
-        shifts = np.arange(4 * _NUMBER_DIGITS - 4, -1, -4)
-        digits = np.arange(count)[:, np.newaxis] >> shifts & 15
-        table[:, end - _NUMBER_DIGITS : end] = np.frombuffer(b"0123456789abcdef", np.uint8)[digits]
     return table
-
-
-def _encoded_properties() -> bytes:
-    return properties.with_length(
-        b"".join(
-            bytes((properties.USER_PROPERTY,))
-            + packets.string_field(name)
-            + packets.string_field(value)
-            for name, value in USER_PROPERTIES.items()
-        )
-    )
 
 
 def _packet_id_at(packet: Bytes) -> int:

@@ -20,13 +20,12 @@ PACED_READ_BYTES: Final = 4_096
 
 
 class RawClient:
-    """A connected client, of MQTT 3.1.1 or MQTT 5."""
+    """A connected client of MQTT 3.1.1."""
 
-    def __init__(self, port: int, name: str, *, mqtt5: bool = False) -> None:
-        self._mqtt5 = mqtt5
+    def __init__(self, port: int, name: str) -> None:
         self.raw = socket.create_connection(("127.0.0.1", port), timeout=STALLED_S)
         self.raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.raw.sendall(packets.encode_connect(name, 0, mqtt5=mqtt5))
+        self.raw.sendall(packets.encode_connect(name, 0))
         kind, body = self.packet()
         if kind != packets.CONNACK or body[1]:
             raise BenchFailed(f"the broker refuses {name}")
@@ -43,11 +42,8 @@ class RawClient:
 
     def subscribe(self, filters: list[str], qos: int) -> None:
         """Subscribe, and return after the SUBACK."""
-        self.raw.sendall(
-            packets.encode_subscribe(1, [(each, qos) for each in filters], mqtt5=self._mqtt5)
-        )
+        self.raw.sendall(packets.encode_subscribe(1, [(each, qos) for each in filters]))
         kind, body = self.packet()
-        # In MQTT 5, a 0 precedes the codes: the length of the properties.
         if kind != packets.SUBACK or any(code > 2 for code in body[2:]):
             raise BenchFailed("the broker refuses a subscription")
 

@@ -1,1 +1,1 @@
-"""The parts of the benchmark `frames`: a network camera, and a program that does only what a camera must."""
+"""Videos and optics for the benchmarks of cameras, and the plain loop of `pilot`."""

@@ -48,13 +48,6 @@ class CityPlan(NamedTuple):
     side: int = 6
     """A site has `side * side` devices."""
     seed: int = 1
-    is_split: bool = False
-    """Whether three devices share a camera and a split forecaster, instead of each having its own."""
-
-    @property
-    def devices(self) -> int:
-        """The number of devices in all sites."""
-        return self.sites * self.side**2
 
 
 class Traffic(NamedTuple):
@@ -94,7 +87,7 @@ class City(Watcher):
     def _start(self) -> list[Junction]:
         published_ns = self._published_ns if self._plan.forecasts else None
         return [
-            Junction(self.network, site, name, number, published_ns, is_split=self._plan.is_split)
+            Junction(self.network, site, name, number, published_ns)
             for site, places in self.full.items()
             for number, name in enumerate(places)
         ]

@@ -27,16 +27,12 @@ from sim.publishing import grouped
 if TYPE_CHECKING:
     from sim.network import Network
 
-__all__ = ["FORECASTS_PER_S", "STAGES", "Junction", "publish", "reading_at", "traces"]
+__all__ = ["Junction", "publish", "reading_at"]
 
 MODEL: Final = "forecaster"
 TTL_MS: Final = 60_000
 FORECAST_MS: Final = 10
 """Time from a reading to its forecast."""
-STAGES: Final = 3
-"""Devices that share a split forecaster: camera, gateway and traffic light."""
-FORECASTS_PER_S: Final = 10
-"""The rate of a split forecaster."""
 RESOURCES_S: Final = 5
 LINK_S: Final = 10
 """Interval between two published changes of a link's round-trip time."""
@@ -97,8 +93,6 @@ class Junction:
         number: Selects the junction's traffic trace.
         published_ns: Receives the time of each reading, by topic and payload. None for a device without camera and
             model.
-        is_split: Whether devices are camera, gateway and light in turns. All publish readings, but only a camera
-            publishes obstacles, and only a light forecasts.
     """
 
     def __init__(
@@ -108,13 +102,7 @@ class Junction:
         device: str,
         number: int,
         published_ns: dict[tuple[str, bytes], int] | None,
-        *,
-        is_split: bool,
     ) -> None:
-        self._has_camera, self._forecasts_per_s = True, 1
-        if is_split:
-            self._has_camera = number % STAGES == 0
-            self._forecasts_per_s = FORECASTS_PER_S if number % STAGES == STAGES - 1 else 0
         self._network = network
         self._device = device
         self._number = number
@@ -149,9 +137,7 @@ class Junction:
             messages.append((topic, encode(Link(state="up", rtt_ms=rtt_ms, at_ms=at_ms))))
         if self._published_ns is not None:
             messages += self._observe(second, at_ms, self._published_ns)
-            for each in range(self._forecasts_per_s):
-                after_ms = FORECAST_MS + 1_000 * each / self._forecasts_per_s
-                network.after(after_ms, self._forecast, second)
+            network.after(FORECAST_MS, self._forecast, second)
         if messages:
             publish(network, self._device, messages)
         network.after(1_000, self._tick)
@@ -163,8 +149,6 @@ class Junction:
         line, reading = reading_at(self._number, second, self._network.now_ns)
         topic = topic_names.sensor_topic(**names, name=SENSOR_NAME)
         published_ns[topic, reading] = self._network.now_ns
-        if not self._has_camera:
-            return [(topic, reading)]
         seen = [Sighting(car, "vehicle", APPROACHES[side], far) for car, side, far in line.stopped]
         messages = [
             (topic_names.obstacle_topic(**names, obstacle=name), encode(event))

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-__all__ = ["Memory", "memory_of", "own_mb"]
+__all__ = ["Memory", "memory_of"]
 
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 ENTRY_BYTES: Final = 8

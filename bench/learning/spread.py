@@ -38,7 +38,7 @@ from flockmq_broker.security.signing.model_envelope import write_envelope
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["INPUTS", "MODEL", "SITE", "packed", "seconds_until_all_know"]
+__all__ = ["seconds_until_all_know"]
 
 SITE: Final = "bench"
 MODEL: Final = "motion"

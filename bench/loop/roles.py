@@ -168,10 +168,10 @@ class HandWritten(_Observers):
 class Motor(BenchRole):
     """The client of the robot that gets its commands."""
 
-    async def open(self, *, at: dict[str, int | None], prefix: str = "motor") -> None:
-        """Subscribe to the topics below a prefix."""
+    async def open(self, *, at: dict[str, int | None]) -> None:
+        """Subscribe to the commands."""
         self._commands: list[tuple[int, float]] = []
-        self._transport = _connect(at, prefix, self._receive)
+        self._transport = _connect(at, "motor", self._receive)
 
     async def commands(self) -> list[tuple[int, float]]:
         """Return the time and the value of each command so far."""

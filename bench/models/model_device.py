@@ -43,7 +43,6 @@ __all__ = [
     "MODEL",
     "SITE",
     "ModelDevice",
-    "VersionedDevice",
     "features",
     "first_due_ns",
     "sensor",
@@ -58,8 +57,39 @@ _SEEN: Final = "at-"
 _PRESENT: Final = "present"
 
 
-class VersionedDevice(BenchRole):
-    """Base class of devices that publish model versions, and report when they run them."""
+class ModelDevice(BenchRole):
+    """Runs a complete device and reports what it measured."""
+
+    async def open(
+        self,
+        *,
+        device: str,
+        state: str,
+        identity: str,
+        models: str | None,
+        rate: float,
+        obstacles: bool = True,
+    ) -> int:
+        """Start without neighbours; return the port that they dial. `models` is a folder of versions."""
+        self._recorder = DeviceRecorder()
+        self._device = Device(
+            Config(
+                device=device,
+                site=SITE,
+                state=state,
+                broker=BrokerConfig(port=0),
+                tls=TlsConfig(identity=identity, host="127.0.0.1", port=0),
+                sensor=SensorConfig(
+                    "bench.models.model_device:sensor", {"rate": rate, "obstacles": obstacles}
+                ),
+                model=ModelConfig(
+                    name=MODEL, directory=models, features="bench.models.model_device:features"
+                ),
+            ),
+            self._recorder,
+        )
+        await self._device.start()
+        return self._device.node.link_port
 
     async def publish(self, *, manifest: str) -> int:
         """Publish a version for the fleet; return the time just before."""
@@ -88,43 +118,6 @@ class VersionedDevice(BenchRole):
     async def close(self) -> None:
         """Stop."""
         await self._device.stop()
-
-    async def _start(self, config: Config) -> None:
-        self._recorder = DeviceRecorder()
-        self._device = Device(config, self._recorder)
-        await self._device.start()
-
-
-class ModelDevice(VersionedDevice):
-    """Runs a complete device and reports what it measured."""
-
-    async def open(
-        self,
-        *,
-        device: str,
-        state: str,
-        identity: str,
-        models: str | None,
-        rate: float,
-        obstacles: bool = True,
-    ) -> int:
-        """Start without neighbours; return the port that they dial. `models` is a folder of versions."""
-        await self._start(
-            Config(
-                device=device,
-                site=SITE,
-                state=state,
-                broker=BrokerConfig(port=0),
-                tls=TlsConfig(identity=identity, host="127.0.0.1", port=0),
-                sensor=SensorConfig(
-                    "bench.models.model_device:sensor", {"rate": rate, "obstacles": obstacles}
-                ),
-                model=ModelConfig(
-                    name=MODEL, directory=models, features="bench.models.model_device:features"
-                ),
-            )
-        )
-        return self._device.node.link_port
 
     async def dial(self, *, neighbours: list[list[Any]]) -> None:
         """Dial these neighbours (name, port)."""

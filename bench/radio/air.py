@@ -18,7 +18,7 @@ from bench.common.figures import percentile
 from bench.common.role import BenchRole
 from bench.radio import namespaces
 
-__all__ = ["GOOD_MBIT_S", "Air", "Channel"]
+__all__ = ["GOOD_MBIT_S", "Air"]
 
 GOOD_MBIT_S: Final = 50.0
 FRAME_BYTES: Final = 1_514

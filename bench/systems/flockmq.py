@@ -13,48 +13,34 @@ from bench.common.node_role import NodeRole
 from bench.common.obstacle_updates import OBSERVER
 from bench.systems.publisher_and_reducer import BATCH, WINDOW, PublisherRole, ReducerRole
 from bench.systems.row import Row
-from flockmq.cli.apps.demo.fleet.identities import identity_of, make_fleet
-from flockmq_broker.security.signing.strength import TagStrength
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from bench.common.processes import Processes, RoleProcess
 
-__all__ = [
-    "PLAIN",
-    "Flockmq",
-    "FlockmqPublisher",
-    "FlockmqReducer",
-    "FlockmqRelay",
-    "start_row",
-]
+__all__ = ["Flockmq", "FlockmqPublisher", "FlockmqReducer", "FlockmqRelay"]
 
 BATCHES_MAX: Final = WINDOW // BATCH
 """Largest number of batches without acknowledgement, equal to the window."""
-PLAIN: Final = "plain"
 _MODULE: Final = "bench.systems.flockmq:"
 
 
 class FlockmqRelay(NodeRole):
     """The middle device."""
 
-    async def open(
-        self, *, device: str, state: str, neighbours: list[list[Any]], **identity: Any
-    ) -> int:
+    async def open(self, *, device: str, state: str, neighbours: list[list[Any]]) -> int:
         """Start; return the port."""
-        return await self.start_node(device, state, neighbours, **identity)
+        return await self.start_node(device, state, neighbours)
 
 
 class FlockmqPublisher(NodeRole, PublisherRole):
     """The device at the near end."""
 
-    async def connect(
-        self, *, device: str, state: str, neighbours: list[list[Any]], **identity: Any
-    ) -> int:
+    async def connect(self, *, device: str, state: str, neighbours: list[list[Any]]) -> int:
         """Start; return the port."""
         self._unacknowledged: deque[asyncio.Future[None]] = deque()
-        return await self.start_node(device, state, neighbours, **identity)
+        return await self.start_node(device, state, neighbours)
 
     def send(self, topic: str, payload: bytes) -> None:
         """Publish one update; the topic contract makes it QoS 1."""
@@ -71,70 +57,39 @@ class FlockmqPublisher(NodeRole, PublisherRole):
 class FlockmqReducer(NodeRole, ReducerRole):
     """The device at the far end."""
 
-    async def connect(
-        self, *, device: str, state: str, neighbours: list[list[Any]], **identity: Any
-    ) -> int:
+    async def connect(self, *, device: str, state: str, neighbours: list[list[Any]]) -> int:
         """Start; return the port."""
-        port = await self.start_node(device, state, neighbours, **identity)
+        port = await self.start_node(device, state, neighbours)
         self.node.subscribe(self.reducer.reduce)
         return port
 
 
-async def start_row(
-    processes: Processes,
-    near: str,
-    far: str,
-    ends: dict[str, str],
-    security: str = PLAIN,
-) -> tuple[RoleProcess, RoleProcess, RoleProcess]:
-    """Start three devices in a row and return when they are linked; `ends` are settings of the outer two."""
-    fleet = processes.directory("fleet")
-    if security != PLAIN:
-        make_fleet(fleet, "row", (OBSERVER, "b", "c"))
-
-    async def device(
-        name: str, kind: str, to: list[list[Any]], settings: dict[str, str]
-    ) -> RoleProcess:
-        if security != PLAIN:
-            settings = settings | {"identity": str(identity_of(fleet, name))}
-        if security in list(TagStrength):
-            settings = settings | {"tags": security}
-        return await processes.start_role(
-            f"flockmq-{name}",
-            _MODULE + kind,
-            device=name,
-            state=str(processes.directory(name)),
-            neighbours=to,
-            **settings,
-        )
-
-    b = await device("b", "FlockmqRelay", [], {})
-    a = await device(OBSERVER, near, [["b", b.opened]], ends)
-    c = await device("c", far, [["b", b.opened]], ends)
-    for role, links in ((a, 1), (b, 2), (c, 1)):
-        await role.ask("linked", links=links)
-    return a, b, c
-
-
 class Flockmq:
-    """Publisher and reducer inside the devices.
+    """Publisher and reducer inside the devices."""
 
-    Args:
-        security: `plain`; `tls` for mutual TLS without tags; `mac` or `signed` for TLS with these tags.
-    """
-
-    def __init__(self, security: str = PLAIN) -> None:
-        self.name = "flockmq" if security == PLAIN else f"flockmq, {security}"
-        self._security = security
+    name = "flockmq"
 
     def missing(self) -> str | None:
         """Return None: it can always take part."""
         return None
 
     async def start(self, processes: Processes, timestamps: Path) -> Row:
-        """Start three devices in a row."""
-        ends = {"timestamps": str(timestamps)}
-        a, _, c = await start_row(
-            processes, "FlockmqPublisher", "FlockmqReducer", ends, self._security
-        )
+        """Start three devices in a row, and return when they are linked."""
+
+        async def device(name: str, kind: str, to: list[list[Any]], **settings: str) -> RoleProcess:
+            return await processes.start_role(
+                f"flockmq-{name}",
+                _MODULE + kind,
+                device=name,
+                state=str(processes.directory(name)),
+                neighbours=to,
+                **settings,
+            )
+
+        b = await device("b", "FlockmqRelay", [])
+        middle = [["b", b.opened]]
+        a = await device(OBSERVER, "FlockmqPublisher", middle, timestamps=str(timestamps))
+        c = await device("c", "FlockmqReducer", middle, timestamps=str(timestamps))
+        for role, links in ((a, 1), (b, 2), (c, 1)):
+            await role.ask("linked", links=links)
         return Row(near=a, far=c)

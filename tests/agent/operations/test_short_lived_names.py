@@ -1,4 +1,4 @@
-"""The last of many short-lived names works like the first. `python -m bench names` measures what they cost."""
+"""The last of many short-lived names works like the first."""
 
 import asyncio
 

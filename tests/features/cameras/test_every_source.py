@@ -21,7 +21,7 @@ from tests.features.offloading.classifiers import asking, camera_and_gateway
 from tests.features.offloading.fleet import PATIENT_MS
 
 cv2 = pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
-RtspCamera = pytest.importorskip("bench.cameras.rtsp").RtspCamera
+RtspCamera = pytest.importorskip("tests.features.cameras.rtsp_camera").RtspCamera
 
 pytestmark = pytest.mark.slow
 

@@ -21,7 +21,7 @@ from tests.support.ports import closed_port
 
 cv2 = pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
 opencv = pytest.importorskip("flockmq.features.cameras.capture.opencv")
-RtspCamera = pytest.importorskip("bench.cameras.rtsp").RtspCamera
+RtspCamera = pytest.importorskip("tests.features.cameras.rtsp_camera").RtspCamera
 
 SECRET = "hunter2"
 FRAMES = 5

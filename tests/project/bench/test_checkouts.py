@@ -24,24 +24,24 @@ class Role(BenchRole):
 
 async def run(**_):
     async with Processes() as processes:
-        role = await processes.start_role("role", "bench.benchmarks.rules:Role")
-    return BenchResult("rules", {"marks": {"own": flockmq_broker.MARK, "role": sum(role.opened)}})
+        role = await processes.start_role("role", "bench.benchmarks.heal:Role")
+    return BenchResult("heal", {"marks": {"own": flockmq_broker.MARK, "role": sum(role.opened)}})
 """
 
 
 def checkout(folder, mark):
-    """Copy the sources, mark each package, and replace `rules` by a benchmark that reports the marks."""
+    """Copy the sources, mark each package, and replace `heal` by a benchmark that reports the marks."""
     for name in ("flockmq", "agent", "broker", "bench"):
         shutil.copytree(ROOT / name, folder / name)
     for package in ("flockmq", "agent/flockmq_agent", "broker/flockmq_broker"):
         with (folder / package / "__init__.py").open("a") as file:
             file.write(f"MARK = {mark}\n")
-    (folder / "bench/benchmarks/rules.py").write_text(MARKS)
+    (folder / "bench/benchmarks/heal.py").write_text(MARKS)
     return folder
 
 
 def bench(folder, *arguments):
-    command = [sys.executable, "-m", "bench", "rules", "--json", *arguments]
+    command = [sys.executable, "-m", "bench", "heal", "--json", *arguments]
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
 
 

@@ -2,25 +2,15 @@
 
 import pytest
 
-from bench.brokers.packet_table import PAYLOAD_BYTES, USER_PROPERTIES, Received, publishes
+from bench.brokers.packet_table import PAYLOAD_BYTES, Received, publishes
 from bench.common.processes import BenchFailed
-from flockmq_broker.mqtt import packets
 
 
 @pytest.mark.parametrize("qos", [0, 1])
-def test_messages_differ_in_their_trace_id(qos):
-    table = publishes(["a/b"], qos, 300, mqtt5=True, user_properties=True)
-    frames = [row.tobytes() for row in table]
-    blocks = set()
-    for frame in frames:
-        _, topic_field, _, content = packets.split_publish(frame)
-        assert topic_field == packets.string_field("a/b")
-        blocks.add(content[:-PAYLOAD_BYTES])
-        assert all(value.encode() in content for value in list(USER_PROPERTIES.values())[1:])
-    assert len(blocks) == 300
-    assert b"0000012b-00f067aa0ba902b7" in frames[299]
+def test_each_message_is_acknowledged_by_its_packet_id(qos):
+    table = publishes(["a/b"], qos, 300)
     received = Received(table, qos)
-    answers = received.add(b"".join(frames))
+    answers = received.add(table.tobytes())
     assert received.problem(300) is None
     assert answers[-4:] == (b"\x40\2\x01\x2c" if qos else b"")
 

@@ -1,11 +1,10 @@
-"""The simulated city of `sites` and `backbone` works as a whole with few devices, and each figure can be measured."""
+"""The simulated city of `backbone` works as a whole with few devices, and each figure can be measured."""
 
 import pytest
 
 from bench.benchmarks import backbone
 from bench.city.city import CityPlan
 from bench.city.export_traffic import sent_bytes
-from bench.city.scaling import queue_waits_ms
 from bench.city.simulated import simulate
 from bench.common.targets import TARGETS
 from tests.broker.optional.bridge.brokers import needs_mosquitto
@@ -26,11 +25,6 @@ def test_junctions_hear_the_next_ones_in_other_sites():
 @pytest.mark.long
 def test_site_sends_everything_once_however_many_want_it():
     assert sent_bytes(10, 60) < 1.1 * sent_bytes(1, 60)
-
-
-def test_simulated_server_agrees_with_queueing_theory():
-    waits_ms = queue_waits_ms(per_ms=0.25, service_ms=2, cores=1)
-    assert sum(waits_ms) / len(waits_ms) == pytest.approx(1, rel=0.05)  # Pollaczek-Khinchine
 
 
 @needs_mosquitto

@@ -1,1 +1,0 @@
-"""The parts of `placement`, and the central server that `sites` shares with it."""
