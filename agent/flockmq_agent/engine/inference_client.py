@@ -62,7 +62,7 @@ from flockmq_broker.api.runtime import get_logger, run_to_completion, start_task
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray
+    from flockmq_agent.core.interfaces.backend import Array, Bounds, FloatArray, InputArray
     from flockmq_agent.engine.tensors.image_input import Pixels
 
 logger = get_logger(__name__)
@@ -440,6 +440,7 @@ class InferenceClient:
                     *options.bindings,
                     _softmax_of(options, like),
                     _integers_of(options, like),
+                    _ranges_of(options, like),
                 )
                 _write(file, json.dumps(bindings).encode())
             except OSError as problem:
@@ -648,6 +649,17 @@ def _softmax_of(options: ModelOptions, like: ModelInfo | None) -> tuple[int, str
         if output.softmax:
             return at, output.graph_name or output.name
     return options.softmax_output
+
+
+def _ranges_of(options: ModelOptions, like: ModelInfo | None) -> list[tuple[int, str, Bounds]]:
+    """Return index, name and bounds of each output that is clipped. A compiled file follows the CPU's, `like`."""
+    if like is None:
+        return options.clipped_outputs
+    return [
+        (at, output.graph_name or output.name, output.bounds)
+        for at, output in enumerate(like.outputs)
+        if output.bounds
+    ]
 
 
 def _integers_of(options: ModelOptions, like: ModelInfo | None) -> tuple[str, ...]:

@@ -8,11 +8,15 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.limits import CLASS_CHARACTERS_MAX
-from flockmq_agent.core.interfaces.backend import NAME_CHARACTERS_MAX, StateKind, TensorInfo
+from flockmq_agent.core.interfaces.backend import NAME_CHARACTERS_MAX, Bounds, StateKind, TensorInfo
 from flockmq_agent.engine.limits import TENSORS_MAX
 
 NAMES_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of all class names. BirdNET's 6,522 names take a quarter of that."""
+BOUNDS_MAX: Final = 256
+"""Maximum number of ranges for the elements of one output. An estimate: a humanoid robot has fewer than 100 joints."""
+BOUND_MAX: Final = 1e30
+"""Maximum magnitude of a range's minimum and maximum, so that float32 can hold them."""
 
 _Name: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
 _Shape: TypeAlias = Annotated[tuple[Annotated[int, Meta(ge=1)], ...], Meta(max_length=8)]
@@ -20,6 +24,7 @@ _Means: TypeAlias = Annotated[tuple[float, ...], Meta(min_length=1, max_length=3
 _Deviations: TypeAlias = Annotated[
     tuple[Annotated[float, Meta(gt=0)], ...], Meta(min_length=1, max_length=3)
 ]
+_Bound: TypeAlias = Annotated[float, Meta(ge=-BOUND_MAX, le=BOUND_MAX)]
 PixelScaling: TypeAlias = tuple[_Means, _Deviations]
 ChannelOrder: TypeAlias = Literal["rgb", "bgr"]
 
@@ -52,6 +57,20 @@ class Classes(msgspec.Struct, frozen=True):
         return tuple(text.split("\n"))
 
 
+class OutputRange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The range to which an output is clipped."""
+
+    output: Annotated[int, Meta(ge=0, lt=TENSORS_MAX)]
+    """The position of the output, not counting those that are fed back."""
+    bounds: Annotated[tuple[tuple[_Bound, _Bound], ...], Meta(min_length=1, max_length=BOUNDS_MAX)]
+    """See `TensorInfo.bounds`."""
+
+    def __post_init__(self) -> None:
+        """Refuse a range that contains no value."""
+        if any(low > high for low, high in self.bounds):
+            raise ValueError("the minimum of a range is above its maximum")
+
+
 class ModelOptions(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
 ):
@@ -81,6 +100,8 @@ class ModelOptions(
     """The tensors that the manifest declares as integers of more than 8 bits. `Draft.options` derives this."""
     channels: ChannelOrder | None = None
     """The order of an image's colours; None means RGB, or the order of a detector's format."""
+    ranges: Annotated[tuple[OutputRange, ...], Meta(max_length=TENSORS_MAX)] = ()
+    """The outputs that are clipped, in the order of their positions."""
 
     @property
     def bindings(self) -> tuple[dict[str, str], dict[str, float], dict[str, tuple[int, ...]]]:
@@ -92,6 +113,11 @@ class ModelOptions(
         """The position of the output that needs a softmax and an empty graph name, for `bind`; None if none does."""
         return None if self.softmax is None else (self.softmax, "")
 
+    @property
+    def clipped_outputs(self) -> list[tuple[int, str, Bounds]]:
+        """The position, an empty graph name and the bounds of each output with a range, for `bind`."""
+        return [(each.output, "", each.bounds) for each in self.ranges]
+
     def state_of(self, detected: StateKind) -> StateKind:
         """Return the kind of state that the package declares, or else the kind that the runtime has `detected`."""
         return detected if self.state is StateKind.NONE else self.state
@@ -102,12 +128,14 @@ class ModelOptions(
         return tuple(tensor._replace(pixels=pixels, is_bgr=is_bgr) for tensor in inputs)
 
     def describe_outputs(self, outputs: Sequence[TensorInfo]) -> tuple[TensorInfo, ...]:
-        """Return a file's outputs with the class names, and with a mark on the one that has the softmax."""
+        """Return a file's outputs with their class names and bounds, and a mark on the one that has the softmax."""
         classes = self.classes
+        bounds = {each.output: each.bounds for each in self.ranges}
         return tuple(
             tensor._replace(
                 classes=classes.names() if classes and at == classes.output else (),
                 softmax=at == self.softmax,
+                bounds=bounds.get(at, ()),
             )
             for at, tensor in enumerate(outputs)
         )

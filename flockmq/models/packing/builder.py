@@ -138,7 +138,13 @@ def load(
             remedy = f"it has an input of variable length, so {LENGTH_REMEDY}"
         raise ModelUnusable(f"{what}{as_onnx}: {error.reason}; {remedy}") from None
     try:
-        backend = bind(backend, *options.bindings, options.softmax_output, options.integers)
+        backend = bind(
+            backend,
+            *options.bindings,
+            options.softmax_output,
+            options.integers,
+            options.clipped_outputs,
+        )
     except ModelRejected as error:
         raise ModelUnusable(f"{what} {error.reason}; correct --state or --constant") from None
     _show_sizes(backend, what)

@@ -14,7 +14,7 @@ from flockmq_agent.engine.failover_client import FailoverClient
 from flockmq_agent.engine.inference_client import InferenceClient
 from flockmq_agent.engine.limits import InferenceLimits
 from flockmq_agent.engine.model_kinds import Kind
-from flockmq_agent.engine.model_options import ModelOptions
+from flockmq_agent.engine.model_options import ModelOptions, OutputRange
 from flockmq_agent.engine.results import WorkerLost
 from flockmq_agent.engine.runtimes.edgetpu import (
     EdgeTpu,
@@ -400,3 +400,11 @@ async def test_edge_tpu_applies_the_softmax_of_the_package(tpu):
         np.testing.assert_allclose(
             await run(client), np.exp(DOUBLED) / np.exp(DOUBLED).sum(), rtol=1e-5
         )
+
+
+async def test_edge_tpu_applies_the_ranges_of_the_package(tpu):
+    options = ModelOptions(ranges=(OutputRange(0, ((-3, 3),)),))
+    async with FailoverClient(edge_tpu=tpu.preference()) as client:
+        client.use(await client.prepare(same_width(), options=options))
+        await until(lambda: not client.reason)
+        np.testing.assert_array_equal(await run(client), DOUBLED.clip(-3, 3))

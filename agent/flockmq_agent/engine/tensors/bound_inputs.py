@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from flockmq_agent.core.interfaces.backend import Backend, InvokeFailed, ModelRejected, StateKind
+from flockmq_agent.engine.tensors.ranges import ClippingBackend
 from flockmq_agent.engine.tensors.softmax import SoftmaxBackend
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from flockmq_agent.core.interfaces.backend import Array, TensorInfo
+    from flockmq_agent.core.interfaces.backend import Array, Bounds, TensorInfo
 
 
 class FeedbackMismatchError(InvokeFailed):
@@ -29,8 +30,9 @@ def bind(
     shapes: Mapping[str, Sequence[int]],
     softmax: tuple[int, str] | None = None,
     integers: Sequence[str] = (),
+    ranges: Sequence[tuple[int, str, Bounds]] = (),
 ) -> Backend:
-    """Wrap a backend to apply a package's settings: fed-back and constant inputs, softmax and integer tensors.
+    """Wrap a backend to apply a package's settings: fed-back and constant inputs, softmax, integers and ranges.
 
     Args:
         backend: The model as its file declares it.
@@ -40,6 +42,7 @@ def bind(
         softmax: The output that needs one; see `SoftmaxBackend`.
         integers: The tensors that the package declares as integers. If one of them has a scale, the package is of a
             release up to 0.8.0, which applied only the scales of 8-bit tensors. Its users rely on that.
+        ranges: The outputs that are clipped, after any softmax; see `ClippingBackend`.
 
     Raises:
         ModelRejected: The model has no tensor of one of these names, or no other one.
@@ -49,7 +52,9 @@ def bind(
         backend.ignore_wide_scales()
     if feedback or constants or shapes:
         backend = _BoundBackend(backend, feedback, constants, shapes)
-    return backend if softmax is None else SoftmaxBackend(backend, *softmax)
+    if softmax is not None:
+        backend = SoftmaxBackend(backend, *softmax)
+    return ClippingBackend(backend, ranges) if ranges else backend
 
 
 class _BoundBackend(Backend):

@@ -1,7 +1,4 @@
-"""Turns one output of a model from logits into probabilities, as a package may ask.
-
-This happens in the worker, so that results, cases, helpers and programs all see the same numbers.
-"""
+"""Turns one output of a model from logits into probabilities, as a package may ask."""
 
 from __future__ import annotations
 
@@ -9,12 +6,13 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from flockmq_agent.core.interfaces.backend import Backend, InvokeFailed, ModelRejected
+from flockmq_agent.core.interfaces.backend import InvokeFailed, ModelRejected
+from flockmq_agent.engine.tensors.converted_outputs import ConvertingBackend, find_output
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray, TensorInfo
+    from flockmq_agent.core.interfaces.backend import Array, Backend, FloatArray, TensorInfo
 
 
 def row_length(shape: Sequence[int]) -> int:
@@ -33,59 +31,28 @@ def _probabilities(logits: Array, length: int) -> FloatArray:
     return normalised[:, :length].reshape(logits.shape)
 
 
-class SoftmaxBackend(Backend):
+class SoftmaxBackend(ConvertingBackend):
     """Wraps a backend, and applies a softmax to one of its outputs. Raises ModelRejected.
 
     Args:
         backend: The model.
         position: The position of the output with the logits.
-        graph_name: Its name in the graph, which wins over the position, since a compiler may reorder outputs.
+        graph_name: Its name in the graph; see `find_output`.
     """
 
     def __init__(self, backend: Backend, position: int, graph_name: str = "") -> None:
-        names = [output.graph_name or output.name for output in backend.outputs]
-        self._at = names.index(graph_name) if graph_name in names else position
-        if self._at >= len(names) or backend.outputs[self._at].is_text:
+        at = find_output(backend, position, graph_name)
+        if at >= len(backend.outputs) or backend.outputs[at].is_text:
             raise ModelRejected(f"has no scores for a softmax in its output {position}")
-        self._backend = backend
-        self.inputs, self.plain, self.state = backend.inputs, backend.plain, backend.state
-        self.outputs, self.feeds_back = self._describe(), backend.feeds_back
+        super().__init__(backend, (at,))
 
-    def tensor_names(self) -> list[tuple[str, str]]:
-        """Return the (input, output) name pairs of the wrapped model."""
-        return self._backend.tensor_names()
-
-    def invoke(self, features: InputArray) -> FloatArray:
-        """Run one inference on the flattened input, and return the flattened output with the softmax applied."""
-        if not self.plain:
-            return super().invoke(features)
-        return self._converted([self._backend.invoke(features)])[0]
-
-    def run(self, arrays: Sequence[Array]) -> list[Array]:
-        """Run one inference from the model's initial state, and apply the softmax."""
-        return self._converted(self._backend.run(arrays))
-
-    def step(self, arrays: Sequence[Array]) -> list[Array]:
-        """Run one inference from the state that the previous one left, and apply the softmax."""
-        return self._converted(self._backend.step(arrays))
-
-    def peek(self, arrays: Sequence[Array]) -> list[Array]:
-        """Run one inference that leaves the state as it is, and apply the softmax."""
-        return self._converted(self._backend.peek(arrays))
-
-    def _converted(self, results: list[Array]) -> list[Array]:
-        self.outputs = self._describe()  # the first inference reveals open shapes
-        logits = results[self._at]
-        length = row_length(self.outputs[self._at].shape)
-        if logits.size % length:
+    def _convert(self, at: int, values: Array) -> Array:
+        length = row_length(self.outputs[at].shape)
+        if values.size % length:
             raise InvokeFailed(
-                f"a softmax needs rows of {length} scores, and there are {logits.size}"
+                f"a softmax needs rows of {length} scores, and there are {values.size}"
             )
-        results[self._at] = _probabilities(logits, length)
-        return results
+        return _probabilities(values, length)
 
-    def _describe(self) -> tuple[TensorInfo, ...]:
-        return tuple(
-            output._replace(dtype="float32", scale=0.0, zero_point=0) if at == self._at else output
-            for at, output in enumerate(self._backend.outputs)
-        )
+    def _describe(self, output: TensorInfo) -> TensorInfo:
+        return output._replace(dtype="float32", scale=0.0, zero_point=0)

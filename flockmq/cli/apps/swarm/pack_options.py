@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 CAMERA_KEYS: Final = ("format", "labels", "size")
 """The options that a camera's table gives for all versions of its detector."""
 _PATHS: Final = ("labels", "cases", "examples")
-_REPEATED: Final = ("state", "constant", "base", "cut", "stage")
+_REPEATED: Final = ("state", "constant", "range", "base", "cut", "stage")
 
 _Side: TypeAlias = Annotated[int, Meta(ge=1, le=4096)]
 _Colours: TypeAlias = float | tuple[float, ...] | str
@@ -40,6 +40,7 @@ class PackOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     length: Annotated[int, Meta(ge=1, le=4 * 1024 * 1024)] | None = None
     state: tuple[str, ...] = ()
     constant: tuple[str, ...] = ()
+    range: tuple[str, ...] = ()
     cases: str = ""
     examples: str = ""
     features: str = ""

@@ -33,6 +33,7 @@ from flockmq.cli.commands.model.options import (
     Mean,
     Name,
     PackageName,
+    Ranges,
     States,
     Wait,
     Within,
@@ -129,6 +130,7 @@ def pack(
     length: Length = None,
     state: States = None,
     constant: Constants = None,
+    range: Ranges = None,  # noqa: A002 - typer names the option after the parameter
     examples: Examples = None,
     features: FeaturesOutput = "",
     cases: Annotated[
@@ -181,6 +183,7 @@ def pack(
             example_options,
             length,
             softmax=softmax,
+            ranges=range or (),
         )
 
     print_result(run, as_json=json)

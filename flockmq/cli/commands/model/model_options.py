@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
+from flockmq.cli.commands.model.output_ranges import describe_bounds
 from flockmq.models.packing.scores import probe_scores
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.limits import CLASS_CHARACTERS_MAX
@@ -236,6 +237,8 @@ def describe_model_options(draft: Draft, backend: Backend) -> Iterator[str]:
     for at, tensor in enumerate(outputs):
         if tensor.softmax:
             yield f"a softmax turns the logits in {tensor.name} into probabilities"
+        if tensor.bounds:
+            yield describe_bounds(tensor)
         if not tensor.classes:
             continue
         if len(tensor.classes) == 1:

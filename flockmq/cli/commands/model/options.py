@@ -88,6 +88,14 @@ Constants = Annotated[
         help="Give an input a fixed value, such as a sample rate; may be repeated.",
     ),
 ]
+Ranges = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="OUTPUT=MIN:MAX",
+        help="Clip an output to this range; may be repeated. For one range per element of its last dimension, "
+        "separate them with commas, as in command=-0.4:0.8,-2:2.",
+    ),
+]
 Mean = Annotated[
     str,
     typer.Option(

@@ -19,6 +19,7 @@ from flockmq.cli.commands.model.model_options import (
     read_classes,
     softmax_position,
 )
+from flockmq.cli.commands.model.output_ranges import match_ranges, parse_ranges
 from flockmq.cli.commands.model.package_names import find_package
 from flockmq.cli.commands.model.packing_options import DetectorOptions, ExampleOptions
 from flockmq.cli.output.progress import waiting
@@ -51,7 +52,7 @@ if TYPE_CHECKING:
 
     from flockmq.cli.connection.connect import Target
     from flockmq.models.packing.builder import VersionDescription
-    from flockmq_agent.core.interfaces.backend import Backend
+    from flockmq_agent.core.interfaces.backend import Backend, Bounds
     from flockmq_agent.models.manifest import Variant
 
 
@@ -67,6 +68,7 @@ def pack(
     length: int | None = None,
     *,
     softmax: bool = False,
+    ranges: Sequence[str] = (),
     is_temporary: bool = False,
 ) -> dict[str, Any]:
     """Create a package, and return a description of its contents.
@@ -93,6 +95,7 @@ def pack(
     detector = detector or DetectorOptions()
     if softmax and detector.format:
         raise ModelUnusable("--softmax is for classifiers, and --format for detectors; remove one")
+    named_ranges = parse_ranges(ranges, is_detector=bool(detector.format))
     models, parts, labels = read_models(files), None, None
     if detector.format or detector.size is not None:
         from flockmq.cli.commands.model.detectors import describe_detector, prepare_detector  # noqa: PLC0415 - it loads the code for cameras
@@ -109,6 +112,8 @@ def pack(
             logits, backend = _with_classes(logits, contents, detector)
             position = softmax_position(logits.options, backend)
             described = described._replace(options=replace(described.options, softmax=position))
+        if named_ranges:
+            described = _with_ranges(described, models, named_ranges)
         draft, contents = pack_files(described, models)
         if detector.format:
             draft = describe_detector(draft, detector, models)
@@ -161,12 +166,32 @@ def pack(
     return _described(draft, out) | {"labels": labels.described() if labels is not None else {}}
 
 
+def _with_ranges(
+    described: VersionDescription,
+    models: Sequence[tuple[str, bytes]],
+    ranges: Sequence[tuple[str, Bounds]],
+) -> VersionDescription:
+    """Return a version's description with the ranges of its outputs. Raises ModelUnusable."""
+    unclipped, contents = pack_files(described._replace(cases=()), models)
+    outputs = _load_reference(unclipped, contents).outputs
+    matched = match_ranges(ranges, described.options, outputs)
+    if any(outputs[each.output].scale for each in matched):
+        # Clipping hides the quantisation steps, by which runtimes still differ.
+        described = described._replace(tolerance=unclipped.sample.tolerance)
+    return described._replace(options=replace(described.options, ranges=matched))
+
+
+def _load_reference(draft: Draft, contents: Mapping[Kind, bytes]) -> Backend:
+    """Load the file of a version that gives the sample's expected output."""
+    reference = next(kind for kind in SOURCE_KINDS if kind in contents)
+    return load(contents[reference], f"the {reference} file", reference, draft.options)
+
+
 def _with_classes(
     draft: Draft, contents: Mapping[Kind, bytes], options: DetectorOptions
 ) -> tuple[Draft, Backend]:
     """Load a version. Return it with a classifier's labels, if there are any, and the loaded model."""
-    reference = next(kind for kind in SOURCE_KINDS if kind in contents)
-    backend = load(contents[reference], f"the {reference} file", reference, draft.options)
+    backend = _load_reference(draft, contents)
     if options.labels and not options.format:
         draft = draft.with_options(classes=read_classes(options.labels, backend.outputs))
     return draft, backend

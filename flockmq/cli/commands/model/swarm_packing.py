@@ -112,7 +112,7 @@ def _pack(version: Version, options: PackOptions, detector: DetectorOptions, pac
     pack(
         version.files, description, package, options.base, options.cut, options.stage, detector,
         ExampleOptions(_path(options.examples), options.features),
-        options.length, softmax=options.softmax, is_temporary=True,
+        options.length, softmax=options.softmax, ranges=options.range, is_temporary=True,
     )  # fmt: skip
 
 

@@ -175,7 +175,9 @@ def cut(
     pieces = [file.extract(taken[0], outputs) for taken, outputs in pairwise(ends)]
     whole = load(data, what, kind, draft.options)
     loaded = [load(piece, "a stage", kind) for piece in pieces[:-1]]
-    loaded.append(load(pieces[-1], "a stage", kind, draft.options))  # it has the softmax
+    loaded.append(
+        load(pieces[-1], "a stage", kind, draft.options)
+    )  # it has the softmax and the ranges
     inputs = [_features(described, whole, number) for number in range(INPUTS)]
     run = _run(whole, loaded, inputs, (described.low, described.high))
     if not run.difference <= draft.sample.tolerance:
@@ -214,8 +216,9 @@ def cut(
             )
             for stage, piece in zip(stages, more, strict=True)
         ]
+    converts = draft.options.softmax is not None or bool(draft.options.ranges)
     for name, data in compiled:
-        _add_compiled(stages, name, data, has_softmax=draft.options.softmax is not None)
+        _add_compiled(stages, name, data, converts_output=converts)
         pieces.append(data)
     contents = {digests_of(piece).sha256: piece for piece in pieces}
     try:
@@ -257,11 +260,11 @@ def _ends(name: str, data: bytes) -> tuple[Tensor, Tensor]:
     return taken, output
 
 
-def _add_compiled(stages: list[Stage], name: str, data: bytes, *, has_softmax: bool) -> None:
+def _add_compiled(stages: list[Stage], name: str, data: bytes, *, converts_output: bool) -> None:
     """Add a file for an Edge TPU to the stage with the same input and output."""
     taken, output = _ends(name, data)
     for number, stage in enumerate(stages):
-        is_converted = has_softmax and stage is stages[-1]
+        is_converted = converts_output and stage is stages[-1]
         gives = stage.output.shape == output.shape if is_converted else stage.output.fits(output)
         if stage.input.fits(taken) and gives and not stage.variant(Kind.EDGETPU):
             variant = Variant(kind=Kind.EDGETPU, content=digests_of(data))

@@ -141,3 +141,13 @@ def test_file_of_no_version_is_named(folder):
     for name in (*strays, "drive-1.toml", "cases-2.toml", "pyproject.toml", "drivers.toml"):
         (folder / name).touch()
     assert [warning.split()[0] for warning in SwarmFolder(folder).models().misnamed()] == strays
+
+
+def test_file_sets_the_ranges_as_a_string_or_a_list(folder):
+    save_pilot(folder, colour_means(LAST), "")
+    for value in '"scores=0:0.5"', '["scores=0:0.5"]':
+        (folder / "drive-1.toml").write_text(f"{SCALING}range = {value}")
+        assert packed(folder).results[0].bounds == ((0, 0.5),)
+    (folder / "drive-1.toml").write_text(SCALING + 'range = "speed=0:1"')
+    with pytest.raises(AgentError, match=r"^range speed: .* keys of drive-1\.toml"):
+        packed(folder)
