@@ -11,9 +11,11 @@ import numpy as np
 from flockmq.features.offloading.query import OffloadQuery
 from flockmq.features.offloading.scheduling.latency_estimate import LatencyEstimate
 from flockmq.features.offloading.wire.messages import DelegatedDecision
-from flockmq_agent.core.interfaces.backend import is_finite
+from flockmq_agent.core.interfaces.backend import flatten_outputs, is_finite
 from flockmq_agent.engine.results import InputRefused
 from flockmq_agent.engine.tensors.named_arrays import NamedInputs, arrays_of
+from flockmq_agent.engine.tensors.outputs import split_outputs
+from flockmq_agent.engine.tensors.ranges import clip_to_bounds
 
 if TYPE_CHECKING:
     import asyncio
@@ -103,7 +105,9 @@ class OffloadingClient:
         probing = self._probe is not None and not self._probe.done()
         if too_slow and self._usual.is_old(now_s) and not probing:
             self._probe = query.own()  # a slow model rarely runs otherwise, and may have recovered
-        return filled, await self._plan.answer(query)
+        result = await self._plan.answer(query)
+        has_ranges = any(tensor.bounds for tensor in info.outputs)
+        return filled, _within_ranges(result) if has_ranges else result
 
     async def infer_named(self, fill: Callable[[dict[str, Any]], M]) -> tuple[M, InferenceResult]:
         """See `InferenceClient.infer_named`. Batches cannot be offloaded."""
@@ -138,3 +142,19 @@ class OffloadingClient:
         now_s = time.monotonic()
         self._usual.add((now_s - begun_s) * 1000, now_s)
         return result
+
+
+def _within_ranges(result: InferenceResult) -> InferenceResult:
+    """Return an answer that is clipped to the ranges of this device's version.
+
+    A helper may run the same file in a version with other ranges or none, and so may a teacher or an expert.
+    """
+    if result.provenance is None:  # this device's worker has clipped it
+        return result
+    tensors = result.model.outputs
+    arrays = split_outputs(result.output, tensors)
+    clipped = {each.name: clip_to_bounds(arrays[each.name], each.bounds) for each in tensors}
+    return result._replace(
+        output=flatten_outputs(list(clipped.values()), tensors),
+        arrays=None if result.arrays is None else clipped,
+    )

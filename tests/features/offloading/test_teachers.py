@@ -334,3 +334,12 @@ async def test_early_cut_of_a_camera_with_stages_is_a_problem(workbench, cut, is
         await workbench.upload(version, camera)
         await until(camera.device._inference.shared_inference._manifest, "the model")
         assert ("restored from what this device sends" in camera.problems) == is_early
+
+
+async def test_answer_of_a_teacher_is_clipped_to_the_ranges_of_the_caller(workbench):
+    options = f"{SIGNED} --range scores=0.25:0.5"
+    own = workbench.version(classifier(16, [0, 1, 2], -1), options, list(COLOURS))
+    models = [teacher(workbench)], own
+    async with camera_and_gateway(workbench, CAMERA + ALWAYS, *models) as (camera, _):
+        result = await classify(camera, "red")
+        assert (result["by"], result["outputs"]["scores"]) == ("gateway", [[0.5, 0.25, 0.25]])
