@@ -78,7 +78,7 @@ async def test_interrupted_benchmark_kills_a_process_that_does_not_end(monkeypat
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_ends_all_processes_of_a_benchmark(tmp_path, number):
     benchmark = subprocess.Popen(
-        [sys.executable, "-m", "bench", "rules", "--quick"],
+        [sys.executable, "-m", "bench", "heal", "--quick"],
         env={**os.environ, "TMPDIR": str(tmp_path)},
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,

@@ -107,7 +107,7 @@ def test_each_figure_keeps_its_own_origin_until_it_is_measured_again(update, cap
         "ᶜ `heal` (0.1.0, one run, loop 5 ms). A remark.",
     ]
     assert capsys.readouterr().out == "heal: not measured, so the earlier figures stay: other\n"
-    assert update(run(8.0, name="rules")) == mixed
+    assert update(run(8.0, name="loop")) == mixed
     assert "| lost | 0 | 7 |\n\nFrom `heal` (0.7.0, one run, loop 9 ms). A" in update(run(5.0))
 
 
