@@ -20,7 +20,7 @@ BENCHMARKS := swarm team rovers pilot heal loop radio backbone mosquitto clients
 # The README quotes these, so they run three times.
 HEADLINES := rovers memory models
 # These replay recordings that are not part of the project, each from the folder of its name in DATA.
-REPLAYS := tracker floor calibration
+REPLAYS := tracker floor
 
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE

@@ -53,7 +53,7 @@ NAMES: Final = (
     "board",
     "shift",
 )
-REPLAYS: Final = ("tracker", "floor", "calibration")
+REPLAYS: Final = ("tracker", "floor")
 """The benchmarks that replay recordings, which are not part of the project."""
 SPECIAL_OPTIONS: Final = {
     "data": (*REPLAYS, "shift"),

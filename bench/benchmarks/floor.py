@@ -49,12 +49,11 @@ if TYPE_CHECKING:
     from flockmq.features.floor_tracker.tracker import TrackerSettings
     from flockmq_agent.contract.payloads.floor import Coverage, Point
     from flockmq_agent.core.interfaces.sensor import FloorDetection
-    from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.view import Floor
 
     Observe = Callable[[Scan, int], Iterable[Observation]]
 
-__all__ = ["Replayed", "camera_options", "device_of", "replay", "run"]
+__all__ = ["run"]
 
 READ_S: Final = 0.02
 DETECTION_S: Final = 0.015
@@ -74,8 +73,6 @@ class Replayed(NamedTuple):
     mapped: View
     cautious: View
     detections: list[Scans]
-    reports: list[Observing]
-    """The reports at each step, with times from the recording's start."""
 
 
 async def run(
@@ -158,7 +155,7 @@ async def replay(recording: Recording, detection_s: float, seed: int = 0) -> Rep
             await fleet.add_device({"device": device_of(name), "floor": floor}, sensor=sensor)
         started.set_result(start_ns := time.monotonic_ns() + 10**9)
         rows: list[Row] = []
-        mapped, cautious, reports = {}, {}, []
+        mapped, cautious = {}, {}
         detections: list[Scans] = []
         with mock.patch.object(
             observer, "FloorTracker", _tapped_tracker(seed, start_ns, detections)
@@ -174,11 +171,7 @@ async def replay(recording: Recording, detection_s: float, seed: int = 0) -> Rep
                 ]
                 mapped[step_s] = [[each] for each in places.values()]
                 cautious[step_s] = [each.places(at_ns) for each in view.cautious]
-                reports += [
-                    each._replace(published_ns=each.published_ns - start_ns)
-                    for each in view.observers
-                ]
-        return Replayed(rows, mapped, cautious, detections, reports)
+        return Replayed(rows, mapped, cautious, detections)
 
 
 def device_of(name: str) -> str:
