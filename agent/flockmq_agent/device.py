@@ -65,6 +65,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.optional_names.fleet_models import Answered
     from flockmq_agent.core.program_api.link_watch import LinkWatch
     from flockmq_agent.core.program_api.messages import MessageStream, QoS
+    from flockmq_agent.core.program_api.model_inputs import CurrentInputs
     from flockmq_agent.core.program_api.streams import MessageStreams
     from flockmq_agent.fleet.network.embedded_amqtt.part import AmqttPart
     from flockmq_agent.inference.local.learner_interface import LearnsLabels
@@ -390,6 +391,21 @@ class BaseDevice(Startable):
         return self._changes.stream(kinds)
 
     # Models and settings.
+
+    def model_inputs(self) -> CurrentInputs:
+        """Return what the device's model would be given now: `values` by input, and the ids of their `rows`.
+
+        The arrays have the shapes and types of the running version. Before any version runs, all inputs of
+        `[model.inputs]` are returned, and a table has one row for each object.
+
+        Raises:
+            ConfigError: device.toml has no [model.inputs].
+            AgentError: A value is missing, such as the robot's pose. The message says which.
+        """
+        if self._config.model is None or (inference := self._inference) is None:
+            raise ConfigError(f"{self._name} has no model; add [model] to device.toml")
+        own = inference.own_model
+        return own.inputs.read_now(own.versions.in_use)
 
     async def infer(
         self,

@@ -119,7 +119,7 @@ class Connection:
     def receive(self, timeout_s: float) -> tuple[list[Message], bool]:
         """Wait for messages. Return them, and whether more are waiting in the socket."""
         data = b""
-        if self._poll.poll(1000 * timeout_s) and not (data := self._socket.plain.recv(READ_BYTES)):
+        if self._wait_for_data(timeout_s) and not (data := self._socket.plain.recv(READ_BYTES)):
             raise ConnectionError(self._failure or "it has closed the connection")
         with self._lock:
             self._socket.unread += data
@@ -143,6 +143,9 @@ class Connection:
                 self._write()
             self._failure = self._failure or "the agent has closed the connection"
             self._socket.close()
+
+    def _wait_for_data(self, timeout_s: float) -> bool:
+        return bool(self._poll.poll(1000 * timeout_s))
 
     def _write(self) -> None:
         """Write as much as the socket takes. The rest goes with the next step."""

@@ -19,9 +19,10 @@ import threading
 import time
 import traceback
 from collections import deque
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from rover_control.agent import Agent, accepts, check, report_pose, sense_methods
 from rover_control.connection import Address, Connection
@@ -35,7 +36,7 @@ from rover_control.steps import Steps
 from rover_control.supervisor import supervise
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
 DEVICE_TOPIC: Final = "local/flockmq/device"
 REFUSED_TOPIC: Final = "local/flockmq/refused"
@@ -78,16 +79,23 @@ def run(agent: type[Agent], *, username: str | None = None, password: str | None
     """
     name, port, *_ = *sys.argv[1:], "", ""
     try:
-        if Agent not in getattr(agent, "__mro__", ()):
-            raise UsageError("pass the agent's class to `run`, and derive it from `Agent`")  # noqa: TRY301 - printed below
+        check_agent_class(agent)
         with contextlib.suppress(KeyboardInterrupt):  # Ctrl-C while the hardware is starting
-            hardware = _hardware_class()(name or socket.gethostname())
-            _Runner(agent, hardware, Address(name, port, username, password)).run()
+            hardware = hardware_class()(name or socket.gethostname())
+            connect = partial(Connection, Address(name, port, username, password))
+            Runner(agent, hardware, connect).run()
     except UsageError as error:
-        sys.exit(_one_line(error))
+        sys.exit(describe_error(error))
 
 
-def _hardware_class() -> Any:
+def check_agent_class(agent: object) -> None:
+    """Raise `UsageError` unless the argument of `run` is an agent's class."""
+    if Agent not in getattr(agent, "__mro__", ()):
+        raise UsageError("pass the agent's class to `run`, and derive it from `Agent`")
+
+
+def hardware_class() -> Any:
+    """Import the class `Rover`, as `run` describes."""
     is_real = os.environ.get("FLOCKMQ_PRETEND") != "1" and find_spec("real_hardware")
     module = importlib.import_module("real_hardware" if is_real else "hardware")
     if not hasattr(module, "Rover"):
@@ -95,7 +103,7 @@ def _hardware_class() -> Any:
     return module.Rover
 
 
-def _one_line(error: Exception) -> str:
+def describe_error(error: BaseException) -> str:
     """Describe an error, with the line of the user's code that has caused it."""
     text = str(error) if isinstance(error, UsageError) else f"{type(error).__name__}: {error}"
     for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
@@ -104,10 +112,29 @@ def _one_line(error: Exception) -> str:
     return text
 
 
+class DeviceConnection(Protocol):
+    """What an agent needs of its connection. `Connection` has the details."""
+
+    def is_open(self) -> bool:
+        """Return whether the connection still works."""
+
+    def subscribe(self, *topics: str) -> None:
+        """Subscribe to topics."""
+
+    def send(self, messages: Iterable[Message]) -> bool:
+        """Publish messages, and return whether the connection is still open."""
+
+    def receive(self, timeout_s: float) -> tuple[list[Message], bool]:
+        """Wait for messages. Return them, and whether more are waiting."""
+
+    def close(self, *last: Message) -> None:
+        """Send some last messages, and close the connection."""
+
+
 class _Device(NamedTuple):
     """The device to which the agent is connected."""
 
-    connection: Connection
+    connection: DeviceConnection
     readings: str
     """The prefix of its readings' topics."""
     pose: str
@@ -127,15 +154,17 @@ class _GuardedRover:
         setattr(self._guarded_hardware, name, value)
 
 
-class _Runner:
-    """The threads of one agent."""
+class Runner:
+    """The threads of one agent. `connect` opens a connection to its device, or raises `OSError`."""
 
-    def __init__(self, make_agent: type[Agent], hardware: Any, address: Address) -> None:
+    def __init__(
+        self, make_agent: type[Agent], hardware: Any, connect: Callable[[], DeviceConnection]
+    ) -> None:
         for method in "drive", "stop":
             if not callable(getattr(hardware, method, None)):
                 raise UsageError(f"the class `Rover` needs a method `{method}`")
         hardware.stop()  # the motor thread starts only after the agent's `__init__`, which may be slow or fail
-        self._hardware, self._address = hardware, address
+        self._hardware, self._connect = hardware, connect
         self._process = process = Process()
         self._reads = reads = Reads(hardware, process)
         self._motors = motors = Motors(
@@ -174,6 +203,11 @@ class _Runner:
         if self._is_connected.is_set() and time.monotonic() < self._healthy_until_s:
             self._device.connection.close(RESTARTING)
 
+    def run_unsupervised(self) -> None:
+        """Run until the caller ends the threads. It must also catch their exceptions, as on virtual time."""
+        start_thread(self._motors.run)
+        self._keep_connected()
+
     # The connection.
 
     def _keep_connected(self) -> None:
@@ -181,7 +215,7 @@ class _Runner:
         start_thread(self._run_acts)
         while not self._process.ends:
             try:
-                with contextlib.closing(Connection(self._address)) as connection:
+                with contextlib.closing(self._connect()) as connection:
                     try:
                         self._listen(connection)
                     finally:
@@ -192,7 +226,7 @@ class _Runner:
                 if not self._process.ends:
                     self._process.warn(f"waiting for the device: {error}")
 
-    def _listen(self, connection: Connection) -> None:
+    def _listen(self, connection: DeviceConnection) -> None:
         def send_report(report: str) -> None:
             connection.send([Message(MOTORS_TOPIC, report.encode())])
 
@@ -218,7 +252,7 @@ class _Runner:
                 if self._newest:
                     self._has_result.ring()
 
-    def _on_introduction(self, connection: Connection, device: dict[str, Any]) -> str:
+    def _on_introduction(self, connection: DeviceConnection, device: dict[str, Any]) -> str:
         """Begin to work with a device, and return the topic of its model's results."""
         name, site = device["device"], device["site"]
         self._notices.append((f"this is {name} of site {site}", ""))
@@ -311,7 +345,7 @@ class _Runner:
         except Exception as error:
             if not self._motors.has_joystick:
                 raise
-            flaw = f"version {result.message.get('version')} cannot drive: {_one_line(error)}"
+            flaw = f"version {result.message.get('version')} cannot drive: {describe_error(error)}"
             self._motors.drive((), at_s, flaw)
         finally:
             self._act_due_at_s = math.inf

@@ -8,24 +8,15 @@ import os
 import socket
 import threading
 import time
+from functools import partial
 from typing import Any
 
 
 class Rover:
-    """The motors and sensors of one rover."""
+    """The motors and sensors of one rover. On virtual time, it is given the simulator's yard."""
 
-    def __init__(self, name: str) -> None:
-        if not (port := os.environ.get("FLOCKMQ_SIMULATOR_PORT")):
-            raise SystemExit(
-                "there is no simulator; use `flockmq swarm run`, or add real_hardware.py"
-            )
-        self._name, self._lock = name, threading.Lock()
-        while True:
-            try:
-                self._simulator = socket.create_connection(("127.0.0.1", int(port))).makefile("rw")
-                break
-            except ConnectionRefusedError:  # it is still starting
-                time.sleep(0.1)
+    def __init__(self, name: str, yard: Any = None) -> None:
+        self._ask = partial((yard or RemoteYard()).ask, name)
 
     def drive(self, speed_mps: float, turn_radps: float) -> None:
         """Set the rover's speed and turn rate."""
@@ -53,7 +44,25 @@ class Rover:
         time.sleep(takes_s)
         return has_piece
 
-    def _ask(self, *request: object) -> Any:
+
+class RemoteYard:
+    """The yard of a simulator in another process."""
+
+    def __init__(self) -> None:
+        if not (port := os.environ.get("FLOCKMQ_SIMULATOR_PORT")):
+            raise SystemExit(
+                "there is no simulator; use `flockmq swarm run`, or add real_hardware.py"
+            )
+        self._lock = threading.Lock()
+        while True:
+            try:
+                self._simulator = socket.create_connection(("127.0.0.1", int(port))).makefile("rw")
+                break
+            except ConnectionRefusedError:  # it is still starting
+                time.sleep(0.1)
+
+    def ask(self, *request: object) -> Any:
+        """Send a request, and return the answer."""
         with self._lock:  # motors and sensors are called from different threads
-            print(json.dumps([self._name, *request]), file=self._simulator, flush=True)
+            print(json.dumps(request), file=self._simulator, flush=True)
             return json.loads(self._simulator.readline())

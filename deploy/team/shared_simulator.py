@@ -1,4 +1,4 @@
-"""One simulated yard for all rovers. `flockmq swarm run` and `LocalSwarm` start this program once.
+"""One simulated yard for all rovers. `flockmq swarm run` starts this program once, and tests call `create_simulator`.
 
 The yard has the walls and rocks of rover.toml, cans and bottles, and stains that look like them. The sensors have the
 errors of real ones. Each request of hardware.py is a line of JSON, such as `["r1", "drive", 1, 0]`, and so is its
@@ -119,6 +119,10 @@ class Yard:
         for _ in range(PAIRS):
             self._add(self._free_places(2))
         self._begin_round()
+
+    def ask(self, *request: Any) -> Any:
+        """Answer a request of a rover's hardware now."""
+        return self.answer(time.monotonic(), *request)
 
     def answer(self, now_s: float, rover: str, request: str, *arguments: float) -> Any:
         """Advance the simulation to a time, and answer a request of a rover's hardware."""
@@ -312,6 +316,11 @@ def _limit(value: float, most: float) -> float:
     return min(max(value, -most), most)
 
 
+def create_simulator(seed: int) -> Yard:
+    """Return a new yard. On virtual time, flockmq calls this, and gives the yard to each `Rover`."""
+    return Yard(seed, time.monotonic())
+
+
 async def listen(answer: Callable[..., Any], port: int) -> asyncio.Server:
     """Pass each request that arrives on a port to `answer`, with the time."""
 
@@ -331,7 +340,7 @@ async def listen(answer: Callable[..., Any], port: int) -> asyncio.Server:
 
 async def main() -> None:
     """Simulate the yard until the program is stopped."""
-    yard = Yard(seed=1, now_s=time.monotonic())
+    yard = create_simulator(seed=1)
     server = await listen(yard.answer, int(os.environ["FLOCKMQ_SIMULATOR_PORT"]))
     await server.serve_forever()
 

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 
     from flockmq.cli.apps.demo.starter import Starter
     from flockmq.device import Device
+    from flockmq.models.publishing.node_access import NodeAccess
     from flockmq_agent.core.config.tables.sensors import SensorConfig
     from flockmq_agent.core.interfaces.sensor import Sensor
     from flockmq_agent.core.program_api.messages import Will
@@ -173,8 +174,11 @@ class LocalFleet(Startable):
 
         self._check_runs()
         loaded_config = config if isinstance(config, Config) else load(config)
-        if loaded_config.model is not None and isinstance(asyncio.get_running_loop(), VirtualLoop):
-            raise ConfigError("a model runs in another process, on real time; use asyncio.run")
+        loop = asyncio.get_running_loop()
+        if loaded_config.model is not None and isinstance(loop, VirtualLoop):
+            from flockmq.testing.inline_worker import inline_workers  # noqa: PLC0415 - it imports numpy
+
+            loop.patches.enter_context(inline_workers())
         name = loaded_config.device
         local = _local(loaded_config, self._state(name))
         if local.topology != loaded_config.topology and self._links is None:
@@ -325,12 +329,15 @@ class LocalFleet(Startable):
     def _show_to_starter(self, name: str, member: _Member) -> None:
         if self._starter is None or member.running is None or isinstance(member.running, Node):
             return
+        following = self._starter.follow(name, self._access(name))
+        member.tasks.append(start_task(following, f"the starter at {name}"))
+
+    def _access(self, name: str) -> NodeAccess:
+        """Return an operator's access to a running device."""
         from flockmq.models.publishing.node_access import NodeAccess  # noqa: PLC0415 - most fleets have no robot
 
-        access = NodeAccess(member.running.node, None, member.running._current_values)  # noqa: SLF001 - only a device's own code needs them otherwise
-        member.tasks.append(
-            start_task(self._starter.follow(name, access), f"the starter at {name}")
-        )
+        device = self.device(name)
+        return NodeAccess(device.node, None, device._current_values)  # noqa: SLF001 - only a device's own code needs them otherwise
 
     async def _boot(self, name: str, member: _Member) -> None:
         running = member.running = member.create()

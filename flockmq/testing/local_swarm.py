@@ -15,8 +15,11 @@ from flockmq.cli.apps.demo.process import write_line
 from flockmq.cli.apps.swarm.agents import AgentExitedError, AgentProcess, run_simulator
 from flockmq.cli.apps.swarm.folder import SwarmFolder
 from flockmq.cli.apps.swarm.pretending import pretending
-from flockmq.cli.apps.swarm.shared_simulator import SharedSimulator
+from flockmq.cli.apps.swarm.shared_simulator import SCRIPT, SharedSimulator
 from flockmq.testing.local_fleet import LocalFleet
+from flockmq.testing.lockstep import lockstep_threads
+from flockmq.testing.virtual_agents import VirtualAgents, check_sensors, connect_to_port
+from flockmq.testing.virtual_publishing import publish_in_process
 from flockmq.testing.virtual_time import VirtualLoop
 from flockmq.testing.waiting import DEADLINE_S, until
 from flockmq_agent.contract.errors import ConfigError
@@ -37,13 +40,16 @@ __all__ = ["LocalSwarm"]
 
 
 class LocalSwarm(LocalFleet):
-    """A `LocalFleet` of the rovers in a swarm folder, for tests in real time.
+    """A `LocalFleet` of the rovers in a swarm folder, for tests.
 
-    Each device is configured by `rover.toml`, without its dashboard and logins. Its `agent.py` runs in a process of its
-    own, whose output is printed, and is stopped and restarted together with the device. An agent that crashes fails the
-    test. The rovers have no model until `publish_model` is called. While the swarm runs, `FLOCKMQ_PRETEND` is 1 in the
-    environment, so that motors are simulated and cameras play their videos. If the folder has a
-    `shared_simulator.py`, it runs from the start to the end, whichever rovers are killed or cut off.
+    Each device is configured by `rover.toml`, without its dashboard and logins. Its `agent.py` is stopped and restarted
+    together with it, and its output is printed. An agent that crashes fails the test. The rovers have no model until
+    `publish_model` is called. While the swarm runs, `FLOCKMQ_PRETEND` is 1 in the environment, so that motors are
+    simulated and cameras play their videos. If the folder has a `shared_simulator.py`, it runs from the start to the
+    end, whichever rovers are killed or cut off.
+
+    With `asyncio.run`, the agents, the simulator and the models have processes of their own, as on boards. With
+    `flockmq.testing.run`, they run in this process on virtual time, so a test is quick and repeatable.
 
     Args:
         folder: The folder, as `flockmq swarm new` creates it.
@@ -51,7 +57,7 @@ class LocalSwarm(LocalFleet):
         sends_go: As for `LocalFleet`.
 
     Raises:
-        ConfigError: A file of the folder is missing or broken.
+        ConfigError: A file of the folder is missing or broken, or the folder cannot run on virtual time.
     """
 
     def __init__(
@@ -68,6 +74,8 @@ class LocalSwarm(LocalFleet):
         config = self._configs[self.names[0]]
         self._models = self._swarm.models()
         self._published: set[str] = set()
+        self._virtual: VirtualAgents | None = None
+        """None in real time."""
         super().__init__(site=config.site, sends_go=sends_go)
 
     @property
@@ -75,12 +83,25 @@ class LocalSwarm(LocalFleet):
         """The rovers' names, such as `r1` and `r2`."""
         return tuple(self._configs)
 
+    @property
+    def simulator(self) -> Any:
+        """What `create_simulator` of the folder's `shared_simulator.py` has returned. It needs virtual time."""
+        if self._virtual is None or self._virtual.simulator is None:
+            raise ConfigError(
+                f"only a folder with {SCRIPT} that runs with flockmq.testing.run has its simulator in this process"
+            )
+        return self._virtual.simulator
+
     async def start(self) -> None:
         """Start the devices and their agents. Idempotent."""
-        if isinstance(asyncio.get_running_loop(), VirtualLoop):
-            raise ConfigError("an agent runs in another process, on real time; use asyncio.run")
         if self._linking is not None:
             return
+        loop = asyncio.get_running_loop()
+        if isinstance(loop, VirtualLoop):
+            check_sensors(self._configs[self.names[0]])
+            loop.patches.enter_context(lockstep_threads())
+            directory = self._environment.enter_context(temporary_folder())
+            self._virtual = VirtualAgents(self._swarm.path, directory, loop.seed, _show)
         self._environment.enter_context(pretending)
         await super().start()
         if self._simulator.exists:
@@ -96,6 +117,9 @@ class LocalSwarm(LocalFleet):
                 replace(config, model=model, share=share, broker=broker, http=None, users=None)
             )
             self.run(rover, partial(self._run_agent, rover))
+        await self.agreed()
+        if self._failure is not None:
+            raise self._failure
 
     async def stop(self) -> None:
         """End the agents and devices, and delete their state. Raises the error of an agent that has crashed."""
@@ -121,7 +145,7 @@ class LocalSwarm(LocalFleet):
             if model == models.main or model in self._published:
                 continue
             try:
-                await self._publish(models.lowest(model), "--first")
+                await self._publish(models.lowest(model), is_first=True)
             except FlockmqError as error:
                 if model in models.required:
                     raise
@@ -174,16 +198,19 @@ class LocalSwarm(LocalFleet):
         finally:
             receiving.cancel()
 
-    async def _publish(self, version: Version, *options: str) -> None:
+    async def _publish(self, version: Version, *, is_first: bool = False) -> None:
         running = [rover for rover in self.names if rover in self._network.nodes]
         first = (running or self.names)[0]
         reached = sum(self._network.reaches(first, rover) for rover in running)
         awaited = reached if version.model in self._models.on_rovers else 0
-        warnings = await run_flockmq(
-            "swarm", "publish", str(self._swarm.path), version.stem, *options,
-            "--host", HOST, "--port", str(self.device(first).port),
-            "--wait-for", str(awaited), "--within", str(DEADLINE_S),
-        )  # fmt: skip
+        if self._virtual is not None:
+            warnings = await publish_in_process(self._models, version, self._access(first), awaited)
+        else:
+            warnings = await run_flockmq(
+                "swarm", "publish", str(self._swarm.path), version.stem, *["--first"] * is_first,
+                "--host", HOST, "--port", str(self.device(first).port),
+                "--wait-for", str(awaited), "--within", str(DEADLINE_S),
+            )  # fmt: skip
         misnamed = self._models.misnamed()  # `start` has named these
         for warning in warnings:
             if warning not in misnamed:
@@ -191,11 +218,18 @@ class LocalSwarm(LocalFleet):
         self._published.add(version.model)
 
     async def _run_simulator(self) -> None:
-        with temporary_folder() as directory:
-            ending = await run_simulator(self._simulator, directory, _show)
-        self._failure = self._failure or AgentExitedError(ending.sentence)
+        try:
+            if self._virtual is not None:
+                await self._virtual.run_simulator()
+            with temporary_folder() as directory:
+                ending = await run_simulator(self._simulator, directory, _show)
+            self._failure = self._failure or AgentExitedError(ending.sentence)
+        except FlockmqError as error:
+            self._failure = self._failure or error
 
     async def _run_agent(self, rover: str, device: Device) -> None:
+        if self._virtual is not None:
+            await self._virtual.run_agent(rover, partial(connect_to_port, rover, device.port))
         directory = self._state(rover).parent
         process = AgentProcess(
             self._agent, rover, device.port, directory, _show, self._simulator.environment

@@ -1,8 +1,9 @@
 """Makes a run on virtual time repeatable: seeds its randomness, and hides the load of the machine.
 
 Each function that draws random numbers has a sequence of its own. So it does not matter what else draws, such as a
-module at its first import. Other threads get real randomness, since nobody controls the order of their draws.
-The functions of the module `random`, such as `random.randint`, are left to the program, since flockmq uses none.
+module at its first import. Threads that do not run in lockstep get real randomness, since nobody controls the order
+of their draws. The functions of the module `random`, such as `random.randint`, are left to the program, since flockmq
+uses none.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import patch
 
+from flockmq.testing.lockstep import current_thread
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.reports.process_usage import IDLE, CpuMeter, LoopMeter
 from flockmq_agent.fleet.status import part as status
@@ -48,8 +50,8 @@ class Seed:
     """
 
     def __init__(self, number: int | None = None) -> None:
-        self._number = _from_environment() if number is None else number
-        self._how = f"{SEED_VARIABLE}={self._number}" if number is None else f"seed={number}"
+        self.number = _from_environment() if number is None else number
+        self._how = f"{SEED_VARIABLE}={self.number}" if number is None else f"seed={number}"
         self._is_chosen = number is not None or bool(os.environ.get(SEED_VARIABLE, "").strip())
         self._sources: dict[str, random.Random] = {}
 
@@ -71,10 +73,11 @@ class Seed:
         def urandom(size: int) -> bytes:
             caller = _caller()
             # Tests in other processes must not get the same temporary files.
-            if is_over or threading.get_ident() != thread or caller.startswith("tempfile:"):
+            is_own = threading.get_ident() == thread or current_thread() is not None
+            if is_over or not is_own or caller.startswith("tempfile:"):
                 return real_bytes(size)
             if caller not in self._sources:
-                self._sources[caller] = random.Random(f"{self._number} {caller}")  # noqa: S311 - it is to be predictable
+                self._sources[caller] = random.Random(f"{self.number} {caller}")  # noqa: S311 - it is to be predictable
             return self._sources[caller].randbytes(size)
 
         def seed(generator: random.Random, a: Any = None, version: int = 2) -> None:
@@ -86,6 +89,7 @@ class Seed:
             patch.object(random.Random, "seed", seed),
             # A node paces its turns by their CPU time, and a device publishes what it uses.
             patch.multiple(time, thread_time_ns=int, thread_time=float),
+            patch.object(os, "sched_yield", lambda: None),  # no receiver is in another process
             patch.object(CpuMeter, "percent", lambda _: 0.0),
             patch.object(LoopMeter, "load", lambda *_: IDLE),
             patch.object(status, "free_fraction", lambda _: _DISK_FREE),

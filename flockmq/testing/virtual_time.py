@@ -12,7 +12,7 @@ import asyncio
 import math
 import selectors
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
@@ -52,15 +52,26 @@ class _Selector(selectors.DefaultSelector):
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop whose own clock is virtual, and begins at 0."""
+    """An event loop whose own clock is virtual, and begins at 0.
 
-    def __init__(self) -> None:
+    Attributes:
+        seed: That of the run.
+        patches: What a fleet adds to this is undone when the loop closes.
+    """
+
+    def __init__(self, seed: int = 1) -> None:
+        self.seed, self.patches = seed, ExitStack()
         self._virtual = _Selector()
         super().__init__(self._virtual)
         self._ties: dict[float, float] = {}
         """Tie-breaking: maps each time requested since `_ties_ns` to the adjusted time of the last timer that requested
         it."""
         self._ties_ns = 0
+
+    def close(self) -> None:
+        """Close the loop, and undo its patches."""
+        with self.patches:
+            super().close()
 
     @property
     def passed_ns(self) -> int:
@@ -126,8 +137,8 @@ def _run_job(done: asyncio.Future[T], job: Callable[..., T], arguments: tuple[An
 def run(main: Coroutine[Any, Any, T], *, timeout: float = 3_600, seed: int | None = None) -> T:
     """Run a coroutine as `asyncio.run` does, but on virtual time: when all tasks wait, the clock jumps ahead.
 
-    `time.time` and `time.monotonic` follow virtual time in the whole process. Other processes, models and
-    `flockmq.connect` need real time.
+    `time.time` and `time.monotonic` follow virtual time in the whole process. The models and agents of a
+    `LocalFleet` or `LocalSwarm` run in this process too. Other processes and `flockmq.connect` need real time.
 
     With the same seed, a test gets the same messages at the same times. A failure prints its seed. The seed also
     decides `os.urandom`, `secrets` and `uuid4` in this thread, so keep no key that a test has made. If your code
@@ -144,7 +155,8 @@ def run(main: Coroutine[Any, Any, T], *, timeout: float = 3_600, seed: int | Non
     """
     if not asyncio.iscoroutine(main):
         raise TypeError(f"{main!r} is not a coroutine; call the function: `run(main())`")
-    seeded, loop = Seed(seed), VirtualLoop()
+    seeded = Seed(seed)
+    loop = VirtualLoop(seeded.number)
     with (
         virtual_clocks(loop),
         seeded.applied(),

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import numpy as np
 
+from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.interfaces.features import FitsModel, HearsMessages
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.engine.results import InputRefused
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.events import BatchEvent
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.core.problems.finding import ProblemFinding
+    from flockmq_agent.core.program_api.model_inputs import CurrentInputs
     from flockmq_agent.engine.input_age import InputAge
     from flockmq_agent.engine.results import ModelInfo
     from flockmq_agent.engine.tensors.picture_tensor import PictureAtSize
@@ -206,6 +208,13 @@ class InputAdapter(ABC):
     @abstractmethod
     def fill(self, trigger: Trigger, into: Any, running: ModelInfo | None) -> FilledInput:
         """Overwrite all inputs of the model `running`. Raises InputRefused, or whatever the features raise."""
+
+    def read_now(self, running: ModelInfo | None) -> CurrentInputs:
+        """Return the inputs that a version would get now, without a run. Raises AgentError."""
+        del running
+        raise ConfigError(
+            "Python features are called only for a run; `model_inputs` needs [model.inputs]"
+        )
 
     def fill_for_run(self, trigger: Trigger, into: Any, running: ModelInfo | None) -> FilledInput:
         """Call `fill`, and attach the id of the triggering reading. Later runs on the same reading get no id."""

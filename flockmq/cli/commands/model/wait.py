@@ -15,8 +15,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from flockmq.cli.commands.model.rollout_view import ADOPTING, RolloutView
-from flockmq.cli.connection.connect import connect
-from flockmq.cli.output.progress import progress
 from flockmq.cli.output.text import print_line, printable
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.local_topics import READERS_TOPIC
@@ -26,7 +24,7 @@ from flockmq_broker.api.runtime import time_limit, time_limit_at
 from flockmq_broker.api.topics import classify
 
 if TYPE_CHECKING:
-    from flockmq.cli.connection.connect import Target
+    from flockmq_agent.core.signed_documents.access import FleetAccess
     from flockmq_agent.models.manifest import Manifest
 
 
@@ -43,7 +41,7 @@ def _topics_of(site: str, name: str) -> list[str]:
 
 
 async def wait_for_verdict(
-    target: Target, device: str, manifest: Manifest, digest: str, wait_s: float
+    target: FleetAccess, device: str, manifest: Manifest, digest: str, wait_s: float
 ) -> None:
     """Wait until one device has tried a version that was just published, or says that it cannot try it yet.
 
@@ -53,7 +51,7 @@ async def wait_for_verdict(
     """
     rollout = RolloutView(manifest.name)
     version = f"version {printable(manifest.version)} of {manifest.name}"
-    async with connect(target) as client:
+    async with target.connect() as client:
         await client.subscribe(*_topics_of(manifest.site, manifest.name))
         with suppress(TimeoutError), progress(lambda: (f"waiting until {device} runs it", None)):
             async with time_limit(wait_s):
@@ -84,7 +82,7 @@ async def wait_for_verdict(
 
 
 async def wait_for_version(
-    target: Target, site: str, name: str, devices: int, wait_s: float, manifest: str = ""
+    target: FleetAccess, site: str, name: str, devices: int, wait_s: float, manifest: str = ""
 ) -> int:
     """Wait until enough devices run the published version.
 
@@ -105,13 +103,13 @@ async def wait_for_version(
     """
     rollout, told_causes = RolloutView(name), set[str]()
     describe = partial(rollout.describe, name, devices)
-    async with connect(target) as client:
+    async with target.connect() as client:
         await client.subscribe(READERS_TOPIC, f"flock/v1/{site}/resources/+")
         for topic in _topics_of(site, name):
             await client.subscribe(topic)
         try:
             with ExitStack() as progress_line:
-                progress_line.enter_context(progress(describe))
+                progress_line.enter_context(target.progress(describe))
                 clock = asyncio.get_running_loop().time
                 until_s = clock() + wait_s
                 async with time_limit_at(until_s) as limit:
@@ -122,7 +120,7 @@ async def wait_for_version(
                                 told_causes.add(cause)
                                 progress_line.close()
                                 print_line(f"waiting: {delay}")
-                                progress_line.enter_context(progress(describe))
+                                progress_line.enter_context(target.progress(describe))
                         if len(rollout.running()) >= devices:
                             if not rollout.unchecked():
                                 break

@@ -1,0 +1,228 @@
+"""Runs the agent and the simulator of a swarm's folder in this process, on virtual time.
+
+Each agent is a lockstep program (`lockstep.py`) with the real `rover_control`. As in a process of its own, it imports
+the folder's modules anew, and the folder is its working directory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import io
+import os
+import re
+import sys
+import tempfile
+from functools import cache, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+import rover_control
+from flockmq.cli.apps.swarm.agents import AgentExitedError
+from flockmq.cli.apps.swarm.shared_simulator import NAME, SCRIPT
+from flockmq.testing.lockstep import Program, Scheduler, current_thread
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.short_forms import is_camera
+from rover_control.agent import accepts
+from rover_control.connection import Address, Connection
+from rover_control.runner import Runner, check_agent_class, describe_error, hardware_class
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import CodeType
+
+    from flockmq_agent.core.config.device_config import Config
+    from rover_control.runner import DeviceConnection
+
+__all__ = ["VirtualAgents", "check_sensors", "connect_to_port"]
+
+_REAL_CLOCK: Final = re.compile(rb"^[^#\n]*\bdatetime\.(utc)?now\(", re.MULTILINE)
+"""Finds the one common way to read a clock that cannot be replaced."""
+_NEEDS_AGENT: Final = (
+    "it must pass a class that derives from `Agent` to `rover_control.run`; an agent with its own MQTT client needs "
+    "real time"
+)
+_NEEDS_SIMULATOR: Final = (
+    f"{SCRIPT} needs a function `create_simulator(seed)` that returns an object; flockmq passes that to "
+    "`Rover(name, simulator)` of hardware.py, which then calls it directly"
+)
+
+
+class VirtualAgents:
+    """The programs of one swarm. Create it in the event loop, and use it within `lockstep_threads`.
+
+    Args:
+        folder: The swarm's folder.
+        temporary: The programs' folder for temporary files.
+        seed: That of the simulator.
+        show: Takes the name of a program, and a line that it has printed.
+
+    Attributes:
+        simulator: What `create_simulator` of the folder's shared simulator has returned; None if there is none.
+        hardware: By rover, the instance of `Rover` that its agent has used last.
+    """
+
+    def __init__(
+        self, folder: Path, temporary: Path, seed: int, show: Callable[[str, str], None]
+    ) -> None:
+        self._folder, self._temporary, self._seed, self._show = folder, temporary, seed, show
+        self._scheduler = Scheduler()
+        self._modules = [file.stem for file in folder.glob("*.py") if file.stem != "rover_control"]
+        self._may_start = asyncio.Event()
+        self.has_simulator = (folder / SCRIPT).is_file()
+        if not self.has_simulator:
+            self._may_start.set()
+        self.simulator: Any = None
+        self.hardware: dict[str, Any] = {}
+
+    async def run_simulator(self) -> NoReturn:
+        """Create the folder's shared simulator, and keep its threads running until cancelled.
+
+        Raises:
+            ConfigError: It cannot run on virtual time.
+            AgentExitedError: It has crashed.
+        """
+
+        def create() -> None:
+            if not re.search(rb"\bcreate_simulator\b", (self._folder / SCRIPT).read_bytes()):
+                raise ConfigError(_NEEDS_SIMULATOR)  # its import might start a server
+            module = importlib.import_module(Path(SCRIPT).stem)
+            self._check_clocks()
+            if accepts(getattr(module, "create_simulator", lambda: None), self._seed):
+                self.simulator = module.create_simulator(self._seed)
+            if self.simulator is None:
+                raise ConfigError(_NEEDS_SIMULATOR)
+            self._scheduler.call(self._may_start.set)
+
+        await self._run(NAME, "the simulator", create, _refuse)
+
+    async def run_agent(self, rover: str, connect: Callable[[], DeviceConnection]) -> NoReturn:
+        """Run a rover's agent until cancelled. `connect` is called in the agent's thread. Raises as `run_simulator`."""
+
+        def main() -> None:
+            exec(
+                _compiled(file, file.read_bytes()), {"__name__": "__main__", "__file__": str(file)}
+            )  # noqa: S102 - the user's own program
+            raise ConfigError(_NEEDS_AGENT)
+
+        def run(agent: type[rover_control.Agent], **_login: object) -> None:
+            check_agent_class(agent)
+            hardware = hardware_class()
+            self._check_clocks()
+            arguments = (rover,) if self.simulator is None else (rover, self.simulator)
+            if self.simulator is not None and not accepts(hardware, *arguments):
+                raise ConfigError(
+                    "`Rover` of hardware.py must take the simulator: `def __init__(self, name, simulator=None)`"
+                )
+            self.hardware[rover] = hardware(*arguments)
+            Runner(agent, self.hardware[rover], connect).run_unsupervised()
+
+        file = self._folder / "agent.py"
+        await self._may_start.wait()
+        await self._run(rover, f"the agent of {rover}", main, run)
+
+    async def _run(
+        self, name: str, what: str, main: Callable[[], None], run: Callable[..., None]
+    ) -> NoReturn:
+        (temporary := self._temporary / f"{name}.tmp").mkdir(exist_ok=True)
+        attributes = [
+            (sys, "path", [str(self._folder), *sys.path]),
+            (sys, "stdout", _Lines(self._scheduler, partial(self._show, name))),
+            (sys, "dont_write_bytecode", True),
+            (tempfile, "tempdir", str(temporary)),
+            (rover_control, "run", run),
+            (rover_control, "Control", _refuse),
+        ]
+        surroundings = _Surroundings(self._folder, self._modules, attributes)
+        program = Program(self._scheduler, lambda: surroundings)
+        try:
+            program.start_thread(main)
+            error = await program.failure
+        finally:
+            program.kill()
+        if isinstance(error, ConfigError):
+            raise ConfigError(f"{what} cannot run on virtual time: {error}") from error
+        raise AgentExitedError(f"{what} exited because of {describe_error(error)}") from error
+
+    def _check_clocks(self) -> None:
+        """Raise `ConfigError` if a module that the running program has imported from the folder reads real time."""
+        for name in self._modules:
+            file = self._folder / f"{name}.py"
+            if name in sys.modules and _REAL_CLOCK.search(file.read_bytes()):
+                raise ConfigError(
+                    f"{file.name} reads real time from `datetime`; use time.monotonic() or time.time()"
+                )
+
+
+def check_sensors(config: Config) -> None:
+    """Raise `ConfigError` if a rover has a sensor that needs real time."""
+    if any(map(is_camera, config.sensors)):
+        raise ConfigError(
+            "the camera in rover.toml plays its video in real time; run this folder with asyncio.run, or let the agent "
+            "report simulated detections with `report.scan`"
+        )
+
+
+def connect_to_port(rover: str, port: int) -> Connection:
+    """Connect an agent to a device in this process. Call this in the agent's thread."""
+    thread = current_thread()
+    assert thread is not None
+    return thread.call_in_loop(partial(_LockstepConnection, Address(rover, str(port))))
+
+
+class _LockstepConnection(Connection):
+    def _wait_for_data(self, timeout_s: float) -> bool:
+        thread = current_thread()
+        assert thread is not None
+        scheduler, descriptor = thread.program.scheduler, self._socket.fileno()
+        scheduler.call(partial(scheduler.loop.add_reader, descriptor, thread.wake))
+        try:
+            thread.wait(timeout_s)
+        finally:
+            scheduler.call(partial(scheduler.loop.remove_reader, descriptor))
+        return super()._wait_for_data(0)
+
+
+class _Surroundings:
+    """What a process has to itself. As a context manager, it swaps that with the present process's own."""
+
+    def __init__(
+        self, directory: Path, modules: list[str], attributes: list[tuple[Any, str, Any]]
+    ) -> None:
+        self._modules: dict[str, Any] = dict.fromkeys(modules)
+        self._directory, self._attributes = str(directory), attributes
+
+    def _swap(self, *_: object) -> None:
+        for name, module in self._modules.items():
+            self._modules[name] = sys.modules.pop(name, None)
+            if module is not None:
+                sys.modules[name] = module
+        for at, (owner, name, value) in enumerate(self._attributes):
+            self._attributes[at] = owner, name, getattr(owner, name)
+            setattr(owner, name, value)
+        directory, self._directory = self._directory, os.getcwd()  # noqa: PTH109 - pathlib is slower
+        os.chdir(directory)
+
+    __enter__ = __exit__ = _swap
+
+
+class _Lines(io.TextIOBase):
+    """A program's standard output, which passes on whole lines."""
+
+    def __init__(self, scheduler: Scheduler, show: Callable[[str], None]) -> None:
+        self._scheduler, self._show, self._rest = scheduler, show, ""
+
+    def write(self, text: str) -> int:
+        *lines, self._rest = (self._rest + text).split("\n")
+        for line in lines:
+            self._scheduler.call(partial(self._show, line))
+        return len(text)
+
+
+@cache
+def _compiled(file: Path, source: bytes) -> CodeType:
+    return compile(source, file, "exec", dont_inherit=True)
+
+
+def _refuse(*_: object, **__: object) -> NoReturn:
+    raise ConfigError(_NEEDS_AGENT)
