@@ -122,7 +122,7 @@ lock:
 	[ -e $(BIN)/pip ] || tools/create_venv.sh $(VENV) $(PYTHON)
 	$(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt uv
 	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --annotation-style line \
-	  $(addprefix --extra ,dev camera cut grpc bench fuzz browser) --group packaging \
+	  $(addprefix --extra ,dev camera cut grpc train bench fuzz browser) --group packaging \
 	  --custom-compile-command "make lock" --output-file constraints.txt pyproject.toml $(OPTIONS)
 
 # Lint and types run beside the tests, and are printed after them.

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
         TTL_MS_MAX,
         DeliveryPolicy,
         Priority,
+        Route,
         classify,
         delivery_policy,
         parse,

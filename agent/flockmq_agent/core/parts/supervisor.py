@@ -283,6 +283,12 @@ class PartSupervisor:
                 )
         return collected
 
+    def raise_failure(self) -> None:
+        """Raise `RuntimeError` if a part has failed, for a caller that must not run on without it."""
+        for name, supervised in self._supervised.items():
+            if supervised.failures:
+                raise RuntimeError(f"{self._world.device}: {name} has failed: {supervised.reason}")
+
     def resources(self, resources: Resources) -> Resources:
         """Return the resources with the fields of all parts."""
         for supervised in self._supervised.values():

@@ -1,0 +1,135 @@
+"""Carries messages between the rovers of an episode, with delay, loss and splits.
+
+It imitates what the mesh guarantees, and not its protocol. A message at QoS 0 arrives once or never. All others arrive
+in order: a loss delays them, and after a split the newest one of each topic arrives.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from itertools import permutations
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq.testing.network import LATENCY_S
+from flockmq_broker.api.topics import delivery_policy
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Callable, Iterable, Mapping, Sequence
+
+    from flockmq_broker.api.topics import Delivered
+
+RESEND_S: Final = 0.2
+"""By how much each loss delays a reliable message: the shortest retransmission timeout of Linux's TCP."""
+
+
+class Split(NamedTuple):
+    """A time in which some rovers reach only each other."""
+
+    from_s: float
+    until_s: float
+    rovers: frozenset[str]
+
+
+class Conditions(NamedTuple):
+    """How bad the network is. `SwarmEnv` describes the fields."""
+
+    delay_s: tuple[float, float]
+    loss: float
+    splits: tuple[Split, ...]
+
+
+class Radio:
+    """The links between all rovers.
+
+    Args:
+        receivers: By rover, the function that takes messages of one other rover.
+        conditions: Those of every link.
+        chance: Decides delays and losses.
+    """
+
+    def __init__(
+        self,
+        receivers: Mapping[str, Callable[[list[Delivered]], None]],
+        conditions: Conditions,
+        chance: random.Random,
+    ) -> None:
+        self._conditions = conditions
+        self._links = {
+            (one, other): _Link(receivers[other], conditions, chance)
+            for one, other in permutations(receivers, 2)
+        }
+
+    def schedule_splits(self) -> None:
+        """Begin the splits' clock now."""
+        loop = asyncio.get_running_loop()
+        for from_s, until_s, rovers in self._conditions.splits:
+            for (one, other), link in self._links.items():
+                if (one in rovers) != (other in rovers):
+                    loop.call_later(from_s, link.cut)
+                    if until_s < math.inf:
+                        loop.call_later(until_s, link.heal)
+
+    def send(self, sender: str, messages: Sequence[Delivered]) -> None:
+        """Send messages in one packet to each other rover."""
+        for (one, _), link in self._links.items():
+            if one == sender:
+                link.send(messages)
+
+
+class _Link:
+    """One direction between two rovers."""
+
+    def __init__(
+        self,
+        receive: Callable[[list[Delivered]], None],
+        conditions: Conditions,
+        chance: random.Random,
+    ) -> None:
+        self._receive, self._conditions, self._chance = receive, conditions, chance
+        self._loop = asyncio.get_running_loop()
+        self._cuts = 0
+        self._held: dict[str, Delivered] = {}
+        """The newest reliable message of each topic that a split holds up."""
+        self._reliable_at_s = 0.0
+        """When the last reliable message arrives."""
+
+    def cut(self) -> None:
+        self._cuts += 1
+
+    def heal(self) -> None:
+        self._cuts -= 1
+        held, self._held = list(self._held.values()), {}
+        if messages := [message for message in held if not _has_expired(message)]:
+            self.send(messages)
+
+    def send(self, messages: Sequence[Delivered]) -> None:
+        if self._cuts:
+            for message in _reliable(messages):
+                self._held.pop(message.topic, None)
+                self._held[message.topic] = message
+            return
+        chance, (least_s, most_s), loss = self._chance, *self._conditions[:2]
+        at_s = self._loop.time() + max(chance.uniform(least_s, most_s), LATENCY_S)
+        resend_s = 0.0
+        while chance.random() < loss:
+            resend_s += RESEND_S
+        arriving = [] if resend_s else list(messages)
+        if reliable := _reliable(messages):
+            self._reliable_at_s = max(self._reliable_at_s, at_s + resend_s)
+            if self._reliable_at_s > at_s:
+                self._loop.call_at(self._reliable_at_s, self._receive, reliable)
+                arriving = [message for message in arriving if not message.qos]
+        if arriving:
+            self._loop.call_at(at_s, self._receive, arriving)
+
+
+def _reliable(messages: Iterable[Delivered]) -> list[Delivered]:
+    return [message for message in messages if message.qos]
+
+
+def _has_expired(message: Delivered) -> bool:
+    policy = delivery_policy(message.topic, message.payload, message.qos, message.retained)
+    return 0 < policy.lifetime_ms < (time.monotonic_ns() - message.published_ns) / 1e6
