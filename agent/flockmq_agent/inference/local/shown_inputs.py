@@ -33,26 +33,32 @@ class ShownInputs:
         self, node: BrokerNode, name: str, columns_of: Callable[[str, int], Sequence[str] | None]
     ) -> None:
         self._node, self._name, self._columns_of = node, name, columns_of
+        self._run: dict[str, Any] = {}
+        """What is known of the current run. It is published in one message with the run's outcome."""
 
     @property
     def is_wanted(self) -> bool:
         """Whether anything on the device subscribes to the topic."""
         return self._node.demand.has_subscribers(INPUTS_TOPIC)
 
-    def publish(
-        self,
-        version: str | None,
-        inputs: Mapping[str, Any],
-        tensors: Sequence[TensorInfo],
-        reading_id: object,
+    def begin_run(
+        self, inputs: Mapping[str, Any], tensors: Sequence[TensorInfo], reading_id: object
     ) -> None:
-        """Publish the inputs of one run. Raises ValueError or TypeError if one is not an array."""
+        """Copy the inputs of a run. Raises ValueError or TypeError if one is not an array."""
         shapes = {tensor.name: tensor.shape for tensor in tensors if not tensor.open}
         tables = {name: self._table(name, inputs[name], shapes.get(name)) for name in inputs}
-        self._send(version, ({} if reading_id is None else {"id": reading_id}) | {"inputs": tables})
+        self._run = ({} if reading_id is None else {"id": reading_id}) | {"inputs": tables}
 
-    def publish_problem(self, version: str | None, problem: str) -> None:
-        """Say why a run has given no result."""
+    def end_run(self, version: str | None, problem: str = "") -> None:
+        """Publish the run's inputs, if it had any, and the `problem` if it has given no result."""
+        fields, self._run = self._run, {}
+        if problem:
+            fields["problem"] = problem
+        if fields:
+            self._send(version, fields)
+
+    def note_refusal(self, version: str | None, problem: str) -> None:
+        """Say why a reading causes no run."""
         self._send(version, {"problem": problem})
 
     def _table(self, name: str, values: Any, shape: Sequence[int] | None) -> dict[str, Any]:
@@ -70,7 +76,8 @@ class ShownInputs:
         return table
 
     def _send(self, version: str | None, fields: Mapping[str, Any]) -> None:
-        message = {"model": self._name, "version": version, **fields}
-        self._node.publish_nowait(
-            INPUTS_TOPIC, orjson.dumps(message, option=orjson.OPT_SERIALIZE_NUMPY)
-        )
+        if self.is_wanted:
+            message = {"model": self._name, "version": version, **fields}
+            self._node.publish_nowait(
+                INPUTS_TOPIC, orjson.dumps(message, option=orjson.OPT_SERIALIZE_NUMPY)
+            )

@@ -1,5 +1,6 @@
 """The topic with the inputs of the running model."""
 
+import asyncio
 import json
 import time
 from types import SimpleNamespace
@@ -8,6 +9,7 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.interfaces.sensor import Observation
+from flockmq_agent.core.parts.events import StopEvent
 from flockmq_agent.inference.local import field_inputs
 from flockmq_agent.inference.local.input_columns import column_names
 from flockmq_agent.inference.local.shown_inputs import ShownInputs
@@ -20,9 +22,13 @@ ZONE = "floor/map/zones.dock.person.count"
 def shown(source, values):
     """Return what is published of the input `x`."""
     sent, parts = [], field_inputs.make("pi", {"inputs": {"x": source}}).sources_of("x")
-    node = SimpleNamespace(publish_nowait=lambda _, payload: sent.append(json.loads(payload)))
+    node = SimpleNamespace(
+        publish_nowait=lambda _, payload: sent.append(json.loads(payload)),
+        demand=SimpleNamespace(has_subscribers=lambda _: True),
+    )
     topic = ShownInputs(node, "m", lambda _, size: column_names(parts, size))
-    topic.publish("1", {"x": values}, (), None)
+    topic.begin_run({"x": values}, (), None)
+    topic.end_run("1")
     return sent[0]["inputs"]["x"]
 
 
@@ -72,3 +78,30 @@ async def test_features_in_python_are_shown_without_columns():
         await settle()
 
     assert rig.published[0]["inputs"] == {"input": {"shape": [1, 2], "rows": [[7, 0]]}}
+
+
+@pytest.mark.virtual_time
+async def test_run_without_a_result_has_its_inputs_and_its_problem_in_one_message():
+    async with Rig(requires=("pi/cliff",)) as rig:
+        rig.node.demand.has_subscribers = lambda _: True
+        rig.deliver(rig.reading(2))
+        await settle()
+
+    (message,) = rig.published
+    assert (message["inputs"]["x"]["rows"], "pi/cliff" in message["problem"]) == ([[2]], True)
+
+
+@pytest.mark.virtual_time
+async def test_run_during_a_stop_keeps_its_inputs_although_a_reading_is_refused_meanwhile():
+    async with Rig() as rig:
+        rig.node.demand.has_subscribers = lambda _: True
+        rig.worker.takes_s = 1
+        rig.own.requirements.hear_stop(StopEvent("operator", "lunch"))
+        rig.deliver(rig.reading(2))
+        await settle()
+        rig.own.readings.refuse("it is wet")
+        await asyncio.sleep(2)
+
+    refusal, run = rig.published
+    assert refusal == {"model": "m", "version": "1", "problem": "it is wet"}
+    assert (run["inputs"]["x"]["rows"], run["problem"]) == ([[2]], "lunch")

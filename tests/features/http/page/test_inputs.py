@@ -37,5 +37,8 @@ def test_inputs_are_asked_for_only_in_view_and_shown_by_column(run, tmp_path):
         assert cells == ["x", "mine", "1.5", "1", "NaN", "0"]
         show(problem="there is no pose")
         await panel.get_by_text("The model cannot run: there is no pose").wait_for()
+        show(inputs={"rocks": ROCKS}, problem="an operator has stopped it")
+        await panel.get_by_text("No result: an operator has stopped it").wait_for()
+        assert await panel.locator("th, td").all_text_contents() == cells
 
     run(story, tmp_path)

@@ -30,7 +30,8 @@ export class Inputs extends Polled {
     writeAge(when, askedAt - message.age);
     this.about.replaceChildren(`${[model, version].filter(Boolean).join(" ")} on ${this.device}, `, when);
     const why = this.fleet.agentFailures(this.device)[0] ?? problem; // the problem would blame the settings for the missing readings
-    fill(this.list, ...(problem ? [h("p", {}, "The model cannot run: ", ...prose(why))] : Object.entries(inputs).map(table)));
+    const tables = Object.entries(inputs).map(table);
+    fill(this.list, problem && h("p", {}, tables.length ? "No result: " : "The model cannot run: ", ...prose(why)), ...tables);
   }
 }
 
