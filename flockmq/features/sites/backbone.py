@@ -49,7 +49,7 @@ from flockmq_broker.api.mqtt import (
     packets,
     reconnect_forever,
 )
-from flockmq_broker.api.node import AnnouncementTopics, BridgeStatistics
+from flockmq_broker.api.node import AnnouncementTopics, BridgeStatistics, expiry_ms
 from flockmq_broker.api.runtime import HostLookup, error_text, get_logger, start_task
 from flockmq_broker.api.security import needs_signature, validity_of
 from flockmq_broker.api.topics import classify, delivery_policy, is_publishable
@@ -135,6 +135,8 @@ class BackboneConnection:
         self._suspect_until_s = 0.0
         """Until this time, the broker is suspected of refusing this device's publishes."""
         self._sent = self._received = 0
+        self._expiring: set[str] = set()
+        """The retained topics that may leave the site, and have had a value with an expiry."""
         node.subscribe(self._on_delivered, prefixes=("flock/",))
 
     async def run(self) -> None:
@@ -263,8 +265,15 @@ class BackboneConnection:
             if self._client is not None and not self._is_behind(self._client):
                 self._client.pause(paused=False)
             self._gateway.tick(time.monotonic_ns())
+            self._delete_expired()
             self._run_commands()
             await asyncio.sleep(TICK_S)
+
+    def _delete_expired(self) -> None:
+        """Export a deletion for each value that has expired, since an expiry does not cross the backbone."""
+        for topic in [each for each in self._expiring if not self._node.retained_value(each)]:
+            self._expiring.remove(topic)
+            self._gateway.on_mesh(topic, b"", time.monotonic_ns(), self._node.retained.clock(topic))
 
     # Called by the connection (`Handler`).
 
@@ -321,6 +330,9 @@ class BackboneConnection:
     def _on_delivered(self, batch: list[Delivered]) -> None:
         now_ns = time.monotonic_ns()
         for message in batch:
+            expires = message.retained and expiry_ms(message.properties)
+            if expires and not classify(message.topic).stays_in_site:
+                self._expiring.add(message.topic)
             if message.rebuild and not message.is_new_value:
                 continue
             if not self._election_topics.include(message.topic):

@@ -106,6 +106,8 @@ def test_older_values_do_not_replace_newer_ones():
         (b"", 401, True),
         (second, 400, False),
         (second, 402, True),
+        (b"", 402, True),  # an expired value keeps its clock
+        (second, 402, False),
     ):
         assert latest.put(SiteMessage(STATUS, payload, clock), 0) == is_new
     present, gone = (b'{"version":%d,"ttl_ms":1000}' % version for version in (1, 2))

@@ -3,17 +3,22 @@
 import contextlib
 import os
 import shutil
+import time
 from types import SimpleNamespace
 
 import aiohttp
 import aiomqtt
 import pytest
 
+from flockmq.features.http.page.topics import TopicTree
 from flockmq.features.sites import pages as remote_sites
 from flockmq.features.sites.gateway.outbox import SiteMessage
+from flockmq.features.sites.part import SitesPart
 from flockmq.features.sites.remote_site import RemoteSiteView
 from flockmq_agent.contract.messages import Heartbeat, Status, encode
+from flockmq_agent.contract.payloads.floor import Landmark
 from flockmq_agent.core.config.device_config import HttpConfig
+from flockmq_broker.api.node import with_expiry
 from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
 from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto
 from tests.features.sites.fleets import obstacle, site, wishes
@@ -100,6 +105,22 @@ async def two_sites(directory):
     ):
         await north["n-2"].node.publish("flock/v1/north/obstacle/n-2/seen-1", obstacle())
         yield north, south["s-1"], south["s-1"].report()["http"]["address"]
+
+
+@pytest.mark.slow
+@needs_mosquitto
+async def test_value_that_expires_at_another_site_is_deleted_here(tmp_path):
+    topic, payload = "flock/v1/north/landmark/1-a", encode(Landmark("map", "rock", (1, 2), 0.1))
+    async with two_sites(tmp_path) as (north, device, _):
+        site_view = RemoteSiteView("north", lambda _: [], time.monotonic_ns, device.node.clock)
+        topics = TopicTree(site_view)
+        topics.watch(True)
+        device._parts.require(SitesPart).watch("north", site_view.receive)
+        gateway = north["n-1"].node
+        gateway.publish_nowait(topic, payload, properties=with_expiry(3_600))
+        await until(lambda: topics.below(topic, 1)["rows"], "the value at the other site")
+        gateway.ingress._mesh.expire_retained(time.monotonic_ns() + 7_200 * S)
+        await until(lambda: not topics.below(topic, 1)["rows"], "its deletion")
 
 
 @pytest.mark.slow

@@ -70,7 +70,9 @@ class LastValueCache:
         else:
             if not payload and clock:
                 order = before.order[0], clock  # a deletion has the rank of the deleted value
-            if before.is_valid(now_ns) and (0, 0) < order <= before.order:
+            # An expired value keeps its clock, so a tombstone wins a tie.
+            is_newer = (order, not is_live) > (before.order, not before.is_live)
+            if before.is_valid(now_ns) and order > (0, 0) and not is_newer:
                 return False
             self._bytes -= len(topic) + len(before.payload)
             del self._entries[topic]  # reinsert at the end of the eviction order
