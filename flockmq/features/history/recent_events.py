@@ -11,8 +11,15 @@ import time
 from collections import Counter, deque
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
-from flockmq.features.history.fleet_statistics import LatencySample, Pair, pairs_up, second_of
+from flockmq.features.history.fleet_statistics import (
+    LatencySample,
+    Pair,
+    pair_of,
+    pairs_up,
+    second_of,
+)
 from flockmq.features.history.limits import EVENTS_MAX, NAMES_MAX, SECONDS_MAX
+from flockmq_agent.contract.payloads.alert import cause_words, value_words
 from flockmq_agent.contract.payloads.problem import AGENT, NOTE
 from flockmq_agent.core.interfaces.sensor import silent_sensors
 from flockmq_agent.core.problems.lost_agent import BEFORE_CONSEQUENCES
@@ -48,6 +55,7 @@ class _Checkpoint(NamedTuple):
 
     world: Snapshot
     states: dict[str, str]
+    neighbours: frozenset[str]
     links: Mapping[Pair, bool]
     delivered: int
     problem: str
@@ -98,11 +106,17 @@ class EventJournal:
             report: The device's report (`flockmq_agent/core/reports/builder.py`).
         """
         now_ns, before = self._clock(), self._checkpoint
-        has_links = before is not None and world.links is before.world.links
+        neighbours = frozenset(link["name"] for link in report["links"] if link["established"])
+        has_links = (
+            before is not None
+            and world.links is before.world.links
+            and neighbours == before.neighbours
+        )
         current = _Checkpoint(
             world,
             world.states(now_ns),
-            before.links if before is not None and has_links else _links(world),
+            neighbours,
+            before.links if before is not None and has_links else _links(world, neighbours),
             report["counters"].get("delivered", 0),
             report["last_problem"],
             _agent_events(report.get("problems", ())),
@@ -212,11 +226,15 @@ class EventJournal:
             alert, previous = heard.message, before.alerts.get(key)
             if (previous.message.state if previous is not None else "off") == alert.state:
                 continue
-            what = f"{alert.shown_name} of {alert.device} is {alert.value}"
+            what = f"{alert.shown_name} of {alert.device}"
             if alert.state == "on":
-                self.add("alert", "bad", f"{alert.rule}: {what}")
+                self.add(
+                    "alert", "bad", f"{alert.rule}: {what} {cause_words(alert.value, alert.limit)}"
+                )
+            elif value := value_words(alert.value):
+                self.add("alert", "good", f"{alert.rule} is over: {what} is {value}")
             else:
-                self.add("alert", "good", f"{alert.rule} is over: {what}")
+                self.add("alert", "good", f"{alert.rule} is over for {what}")
 
     def _compare_models(self, before: Snapshot, now: Snapshot) -> None:
         if now.models is not before.models:
@@ -271,8 +289,14 @@ def _agent_events(problems: Iterable[Mapping[str, Any]]) -> dict[str, Level]:
     return events
 
 
-def _links(world: Snapshot) -> dict[Pair, bool]:
-    return pairs_up((*ends, heard.message.state == "up") for ends, heard in world.links.items())
+def _links(world: Snapshot, neighbours: Iterable[str]) -> dict[Pair, bool]:
+    """Return whether each link is up. The device's own are taken first-hand: their topics may predate its start."""
+    device = world.device
+    links = pairs_up(
+        (*ends, heard.message.state == "up" and device not in ends)
+        for ends, heard in world.links.items()
+    )
+    return links | {pair_of(device, name): True for name in neighbours if device}
 
 
 def _join_names(names: Iterable[str]) -> str:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from flockmq_agent.contract.messages import Inference, ObjectResult
-from flockmq_agent.contract.payloads.alert import VALUE_CHARACTERS_MAX
+from flockmq_agent.contract.payloads.alert import SILENT, VALUE_CHARACTERS_MAX
 from flockmq_agent.contract.text.written_values import (
     UNAVAILABLE,
     Notation,
@@ -198,7 +198,7 @@ class Rule:
         if config.below is not None:
             return f"below {config.below:.15g}"
         if config.silent_s is not None:
-            return f"and silent for over {config.silent_s:.15g} s"
+            return f"{SILENT} for over {config.silent_s:.15g} s"
         return f"which {self.name} watches for"
 
     @property

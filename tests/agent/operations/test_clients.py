@@ -183,7 +183,7 @@ async def test_script_uses_tables_and_typed_names_and_status_shows_them(tmp_path
         )
     for line in (
         "Kühe, total: 30",
-        "alert r: fleet/Kühe is 30",
+        "alert r: fleet/Kühe was 30",
         "table [b]Kühe: 10 records\n",
         '  DE 01: {"kg":1,"ttl_s":600}\n',
         "  2 more on flock/v1/home/table/[b]Kühe/+\n",

@@ -5,6 +5,7 @@ import pytest
 from flockmq.features.history.recent_events import EventJournal
 from flockmq_agent.contract.messages import ModelStatus, encode
 from flockmq_agent.contract.payloads.alert import Alert
+from flockmq_agent.core.problems.fleet_problems import fleet_problems
 from flockmq_agent.world.reducer import World
 from flockmq_broker.topics import topic_names
 from flockmq_broker.topics.delivered import Delivered
@@ -76,18 +77,53 @@ def test_camera_that_is_dark_or_frozen_is_named_until_it_sees_again(fleet):
     assert events(4, {}) == [("good", "door of b delivers again")]
 
 
-def test_alerts_of_rules_are_events(fleet):
-    def alert(number, state, value):
-        topic = topic_names.alert_topic(site=SITE, rule="gas", device="b", name="hall")
-        about = Alert(
-            rule="gas", device="b", name="hall", state=state, id=f"gas-{number}", value=value, by="c", at_ms=0
-        )  # fmt: skip
-        return topic, encode(about)
+def alert(number, state, value, limit):
+    topic = topic_names.alert_topic(site=SITE, rule="gas", device="b", name="hall")
+    about = Alert(
+        rule="gas", device="b", name="hall", state=state, id=f"gas-{number}", value=value, by="c", at_ms=0, limit=limit
+    )  # fmt: skip
+    return topic, encode(about)
 
-    fleet.send(alert(1, "on", 12_000))
-    assert fleet.update() == [("bad", "gas: hall of b is 12000")]
-    fleet.send(alert(2, "off", 7_000))
-    assert fleet.update() == [("good", "gas is over: hall of b is 7000")]
+
+@pytest.mark.parametrize(
+    ("value", "limit", "words"),
+    [
+        (12_000, "above 10000", "was 12000, above 10000"),
+        (None, "above 10000", "was above 10000"),
+        (None, "and silent for over 60 s", "was silent for over 60 s"),
+        (21, "and silent for over 60 s", "was silent for over 60 s"),
+        ("open", "which gas watches for", "was open"),
+        (True, "which gas watches for", "was true"),
+        (None, "", "met the rule's condition"),
+    ],
+)
+def test_alert_reads_the_same_as_an_event_and_as_a_problem(fleet, value, limit, words):
+    fleet.send(alert(1, "on", value, limit))
+    assert fleet.update() == [("bad", f"gas: hall of b {words}")]
+    assert next(fleet_problems(fleet.world.snapshot(), fleet.now_ns)).what == f"gas: hall {words}"
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [(7_000, "gas is over: hall of b is 7000"), (None, "gas is over for hall of b")],
+)
+def test_end_of_an_alert_has_the_value_if_there_is_one(fleet, value, text):
+    fleet.send(alert(1, "on", 12_000, "above 10000"))
+    fleet.update()
+    fleet.send(alert(2, "off", value, "above 10000"))
+    assert fleet.update() == [("good", text)]
+
+
+def test_link_that_ended_with_the_last_run_is_not_lost_at_the_restart():
+    fleet = WatchedJournal()
+    fleet.send(status("b"), heartbeat("b"), link("a", "b"), link("b", "a"))
+    assert fleet.update(0.1) == []
+    fleet.send(link("a", "b", "down"))
+    assert fleet.update(0.1) == []
+    to_b = {"name": "b", "established": True, "rtt_ms": 1, "queued_bundles": 0, "dropped": 0}
+    fleet.send(link("a", "b"), link("b", "a", "down"))
+    assert fleet.update(0.1, links=[to_b]) == [("good", "a has a link to b")]
+    assert fleet.update(0.1) == [("bad", "a lost its link to b")]
 
 
 def test_links_of_one_device_are_one_event(fleet):
@@ -131,7 +167,7 @@ def test_rollout_is_told_by_version(fleet):
 
 def test_latencies_are_those_of_the_last_second(fleet):
     links = [
-        {"name": n, "established": True, "rtt_ms": n, "queued_bundles": 0, "dropped": 0}
+        {"name": f"r{n}", "established": True, "rtt_ms": n, "queued_bundles": 0, "dropped": 0}
         for n in (1, 2, 9)
     ]
     fleet.update(links=links, counters={"delivered": 50})

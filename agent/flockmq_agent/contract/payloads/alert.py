@@ -12,6 +12,8 @@ VALUE_CHARACTERS_MAX: Final = 200
 """Maximum length of a text in an alert; longer text is truncated."""
 CALLS_MAX: Final = 16
 """Maximum earlier alerts about one value with a pending webhook call. The oldest are dropped first. An estimate."""
+SILENT: Final = "and silent"
+"""How the `limit` of a rule about silence begins."""
 
 State: TypeAlias = Literal["on", "off"]
 Value: TypeAlias = bool | int | float | Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] | None
@@ -64,6 +66,22 @@ class Alert(Payload, frozen=True, omit_defaults=True):
     def shown_name(self) -> str:
         """The name under which people know the value."""
         return self.typed_name or self.name
+
+
+def value_words(value: Value) -> str:
+    """Return an alert's value as people read it; empty if there is none."""
+    if value is None:
+        return ""
+    return value if isinstance(value, str) and value else msgspec.json.encode(value).decode()
+
+
+def cause_words(value: Value, limit: str) -> str:
+    """Return what has raised an alert, as the predicate of a sentence: `was 900, above 400`."""
+    if limit.startswith(SILENT):
+        return f"was {limit.removeprefix('and ')}"
+    threshold = limit if limit.startswith(("above", "below")) else ""
+    words = ", ".join(filter(None, (value_words(value), threshold)))
+    return f"was {words}" if words else "met the rule's condition"
 
 
 def alert_number(alert_id: str) -> int:

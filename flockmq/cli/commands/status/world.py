@@ -17,6 +17,7 @@ from flockmq.cli.output.tables import console_for_tables, escaped
 from flockmq.cli.output.text import hour_text, print_line
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
+from flockmq_agent.contract.payloads.alert import cause_words
 from flockmq_agent.core.interfaces.sensor import silent_sensors
 from flockmq_agent.core.optional_names.junctions import summarise_junction
 from flockmq_agent.world.kinds.registry import NAMED_KINDS
@@ -96,7 +97,7 @@ def render(view: WorldView, console: Console) -> None:
     render_objects(view, console)
     for alert in view.alerts:
         if alert.state == "on":
-            about = f"{alert.device}/{alert.typed_name or alert.name} is {msgspec.json.encode(alert.value).decode()}"
+            about = f"{alert.device}/{alert.typed_name or alert.name} {cause_words(alert.value, alert.limit)}"
             console.print(f"[red]alert {escaped(alert.rule)}:[/red] {escaped(about)}")
     for name, count in view.counts.items():
         if count:

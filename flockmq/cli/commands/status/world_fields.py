@@ -126,6 +126,7 @@ class AlertView(msgspec.Struct, frozen=True):
     name: str
     state: str = ""
     value: Any = None
+    limit: str = ""
     typed_name: str = ""
 
 

@@ -96,7 +96,7 @@ def test_world_report_is_shown_as_tables(world):
     assert ["camera", "j-2", "1", "s", '{"vehicles":[2],"standing":[1]}'] in lines
     assert ["forecaster", "3", "j-2", "1", "s", "[4.5]"] in lines
     assert "passed, total: 7" in text
-    assert "alert gas: pump/air is 12000" in text
+    assert "alert gas: pump/air was 12000" in text
     assert "cellar" not in text
 
 
