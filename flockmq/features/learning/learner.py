@@ -62,7 +62,7 @@ SECONDS: Final = 5.0
 TEACHER_CHARACTERS_MAX: Final = 64
 """Maximum length of a teacher's name; longer names are truncated."""
 CURRENT_S: Final = 10.0
-"""How long the dashboard shows the label of the newest result as the current one. An estimate."""
+"""How long the dashboard and the status show the label of the newest result as the current one. An estimate."""
 POLL_S: Final = 5.0
 """Interval at which the running version is checked if there are no readings."""
 
@@ -270,13 +270,15 @@ class Learner:
 
     def summary(self) -> LearningState:
         """Return the state for `flockmq status`."""
-        return LearningState(
-            labels=self._votes.count, now=self._current_label, problem=self._problem
-        )
+        return LearningState(labels=self._votes.count, now=self._label_now(), problem=self._problem)
+
+    def _label_now(self) -> str:
+        """Return the label of the newest result; empty if that result is old."""
+        age_s = (time.monotonic_ns() - self._current_ns) / 1e9
+        return self._current_label if age_s < CURRENT_S else ""
 
     def report(self) -> dict[str, Any]:
         """Return all labels, with their teachers and the number of held-out examples that are recognised."""
-        age_s = (time.monotonic_ns() - self._current_ns) / 1e9
         labels = []
         teachers = self._votes.labels()
         for name, spellings in sorted(teachers.items()):
@@ -300,7 +302,7 @@ class Learner:
             "model": self._name,
             "version": self._manifest.version if self._manifest is not None else None,
             "share": self._config.share,
-            "now": self._current_label if age_s < CURRENT_S else "",
+            "now": self._label_now(),
             "problem": self._problem,
             "labels": labels,
             "unfit": self._incompatible_labels(),

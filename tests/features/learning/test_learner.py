@@ -373,6 +373,7 @@ async def test_page_teaches_and_forgets(tmp_path, monkeypatch):
             with monkeypatch.context() as patch:
                 patch.setattr(learner, "CURRENT_S", 0)
                 assert json.loads((await ask("labels"))[1])["now"] == ""
+                assert each.report()["learning"]["now"] == ""
             status, reason = await ask("teach", label="saw", forget=True)
             assert (status, reason) == (
                 409,

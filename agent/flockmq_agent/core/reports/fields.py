@@ -73,7 +73,7 @@ class LearningState(msgspec.Struct, frozen=True):
 
     labels: int = 0
     now: str = ""
-    """The label of the newest result."""
+    """The label of the newest result; empty if that result is old."""
     problem: str = ""
 
 
