@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from flockmq.features.history.part import HistoryPart
@@ -13,6 +14,7 @@ from flockmq.features.http.page.saving import SaveRoute
 from flockmq.features.http.server import HttpServer
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.fleet.status.part import StatusPart
+from flockmq_agent.operations.part import OperationsPart
 
 if TYPE_CHECKING:
     from flockmq.features.http.metrics.latencies import LatencyHistograms
@@ -45,6 +47,7 @@ def assemble(
         learns=config.learning is not None,
         plan=plan,
         current=context.parts.current,
+        perform=partial(context.parts.require(OperationsPart).perform, is_strict=True),
     )
     routes = [
         health.add_to,

@@ -10,7 +10,7 @@ export class Calibrating {
   constructor(element, onProposal) {
     [this.element, this.onProposal] = [element, onProposal];
     this.button = h("button", { onclick: () => (this.run ? this.stop() : this.follow()) });
-    this.result = h("output", { role: "status" });
+    this.result = h("output");
     element.append(h("div", { class: "buttons" }, this.button), this.result);
   }
 

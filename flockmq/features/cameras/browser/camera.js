@@ -66,7 +66,7 @@ export class CameraDialog {
     const editor = new Editor(view, (made) => this.update(made));
     let loaded = "";
     view.onFrame = ({ geometry, objects, fault }) => {
-      write(this.about, tally(objects.filter(({ lost }) => !lost).map(({ kind }) => kind)) || (fault ? "" : "nothing in sight"));
+      write(this.about, tally(objects.filter(({ lost }) => !lost)) || (fault ? "" : "nothing in sight"));
       this.saving.show(view.seen);
       this.calibrating.show(view.seen);
       write(this.files, view.seen.config_files);

@@ -11,7 +11,7 @@ export class CameraSaving {
     this.save = button("Save", () => this.changes, { class: "main" });
     this.revert = button("Use device.toml", () => null, { title: "Remove the camera's setting" });
     this.accept = button("The floor points still fit", () => ({ view_checked: new Date().toISOString() }));
-    [this.source, this.fault, this.result] = [h("p"), h("p", { class: "bad" }), h("output", { role: "status" })];
+    [this.source, this.fault, this.result] = [h("p"), h("p", { class: "bad" }), h("output")];
     this.buttons = h("div", { class: "buttons" }, this.save, this.revert, this.accept);
     element.append(this.fault, this.source, this.buttons, this.result);
   }

@@ -102,6 +102,7 @@ class FloorSources:
             for key, floor_object in seen.items():
                 fields = {
                     "radius": self._reported.radius_m(floor_object),
+                    "spelling": self._reported.spelling(floor_object),
                     "landmark": floor_object.id in floor.landmarks,
                     "dismissed": floor.is_dismissed(floor_object.id),
                 }
@@ -147,9 +148,9 @@ def _places(floor: Floor, fixed: Collection[_Key]) -> dict[str, _Place]:
 def object_record(key: _Key, shown: FloorObject | _Marked) -> tuple[str, Any]:
     """Return the page's key and record of an object.
 
-    `at` is the time from which the browser predicts its place. These fields are left out if they do not apply: `label`
-    and `radius` are the id and size that agents have reported, `claimed_by` is the robot that holds its claim,
-    `landmark` marks a landmark that is in sight, and `dismissed` a dismissed target.
+    `at` is the time from which the browser predicts its place. These fields are left out if they do not apply: `label`,
+    `spelling` and `radius` are the id, class and size as agents have reported them, `claimed_by` is the robot that
+    holds its claim, `landmark` marks a landmark that is in sight, and `dismissed` a dismissed target.
     """
     floor_object, fields = _marked(shown)
     velocity = _rounded(floor_object.vx_mps, floor_object.vy_mps)

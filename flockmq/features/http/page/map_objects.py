@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from flockmq.features.http.page.limits import RADIUS_M_MAX
+from flockmq_agent.contract.payloads.floor import kind_name
 from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.objects import (
     SAME_PLACE_M,
@@ -126,6 +127,12 @@ class ReportedObjects:
             return floor_object
         observers = {*floor_object.observers, *(report.device for report in reports)}
         return replace(floor_object, id=reports[0].name, observers=tuple(sorted(observers)))
+
+    def spelling(self, floor_object: FloorObject) -> str:
+        """Return an object's class as an agent has reported it, such as `AGV`; empty unless that differs."""
+        reports = self._reports.get(floor_object.id, ())
+        kinds = (report.event.kind for report in reports)
+        return next((kind for kind in kinds if kind != kind_name(kind) == floor_object.kind), "")
 
     def radius_m(self, floor_object: FloorObject) -> float:
         """Return the largest plausible `radius_m` in an object's reports, which may hold any value; else 0."""

@@ -7,7 +7,7 @@ open.
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 
@@ -93,12 +93,12 @@ class SiteQueries:
             store_newest(self._cache, ask, (time.monotonic() + ANSWER_S, answer), ANSWERS_MAX)
         return answer
 
-    def value(self, ask: ValueQuery) -> bytes:
-        """Return the newest value of a topic as JSON."""
+    def value(self, ask: ValueQuery) -> dict[str, Any] | None:
+        """Return the newest value of a topic; None if there is none."""
         value = self._topics.value(ask.topic, whole=ask.whole)
         if value is not None:
             value["clients"] = self._writers(ask.topic)
-        return msgspec.json.encode(value)
+        return value
 
     async def _find(self, ask: TopicsQuery) -> bytes:
         if not ask.find:

@@ -12,6 +12,7 @@ import msgspec
 
 from flockmq.features.history.limits import OWN_TIME
 from flockmq.features.http.page.limits import QUIET_S, ROWS_MAX, SEARCH_MESSAGES, SHOWN_CHARACTERS
+from flockmq.features.http.page.search import word_matcher
 from flockmq_agent.world.values.paths import PathEntry, entries, leaves, results_of
 from flockmq_agent.world.values.units import unit_of
 
@@ -57,7 +58,7 @@ async def find_readings(
         now_ns: Monotonic time.
         recorded: Paths of values with a history. Those not received since the start come last, without a value.
     """
-    words = ask.find.lower().split()
+    matches = word_matcher(ask.find)
     heard = set()
     rows: list[tuple[str, Any, int | None]] = []
     more, devices = 0, set()
@@ -81,7 +82,7 @@ async def find_readings(
             if ask.paths and path not in ask.paths:
                 continue
             shown = shown_value(value)
-            if words and not _has_all(f"{path} {shown}".lower(), words):
+            if ask.find and not matches(f"{path} {shown}"):
                 continue
             if len(rows) < ask.rows:
                 rows.append((path, shown, age_ms))
@@ -95,7 +96,7 @@ async def find_readings(
             continue
         if kind == "sensor":
             devices.add(device)
-        if ask.device in {"", device} and _has_all(path.lower(), words):
+        if ask.device in {"", device} and matches(path):
             rows.append((path, None, None))
     more += max(0, len(rows) - ask.rows)
     rows = rows[: ask.rows]
@@ -112,10 +113,6 @@ def _unit(path: str) -> str | None:
 def _sorted(world: Snapshot, kind: str) -> Iterator[PathEntry]:
     """Return the messages of a kind sorted by device and name, so that the order of rows is stable."""
     return iter(sorted(entries(world, kind), key=lambda entry: entry[:2]))
-
-
-def _has_all(text: str, words: list[str]) -> bool:
-    return all(word in text for word in words)
 
 
 def shown_value(value: Any) -> Any:

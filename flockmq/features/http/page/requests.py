@@ -17,7 +17,7 @@ remote site with `?site=north`. A failed request gets an error status and a plai
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated, TypeAlias, TypeVar
 
 import msgspec
 from aiohttp import web
@@ -28,10 +28,11 @@ from flockmq.features.http.client import HttpClient, client_of
 from flockmq.features.http.page.limits import PUBLISH_BYTES_MAX
 from flockmq.features.http.page.queries import TopicsQuery, ValueQuery
 from flockmq.features.http.page.readings import ReadingsQuery
+from flockmq_agent.contract.operations import OperationMessage
 from flockmq_agent.contract.pending_change import PendingChange
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.world.decoding import decode_for_topic
-from flockmq_agent.world.kinds.registry import read_operation
+from flockmq_agent.world.kinds.registry import MERGED_KINDS, PREFIX
 from flockmq_broker.api.errors import PublishForbidden, Refused, StoreFailed
 from flockmq_broker.api.mqtt import with_sender
 from flockmq_broker.api.topics import (
@@ -45,7 +46,7 @@ from flockmq_broker.api.topics import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from flockmq.features.history.recent_events import EventJournal
     from flockmq.features.history.recorder import HistoryRecorder
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import BrokerNode
 
 QueryT = TypeVar("QueryT")
+Perform: TypeAlias = "Callable[[OperationMessage], Awaitable[None]]"
 
 
 class _HistoryQuery(msgspec.Struct):
@@ -113,6 +115,7 @@ class PageRequests:
         drills: The fault injections that operators may request.
         rollbacks: Rolls models back; None if this device has no operator identity.
         recorder: The history of readings; None without `[history]`.
+        perform: Applies an operation, or raises its refusal; None on a node without an agent.
     """
 
     def __init__(
@@ -125,6 +128,7 @@ class PageRequests:
         drills: Drills,
         rollbacks: RollbackRunner | None = None,
         recorder: HistoryRecorder | None = None,
+        perform: Perform | None = None,
     ) -> None:
         self._node = node
         self._world = world
@@ -134,6 +138,7 @@ class PageRequests:
         self._drills = drills
         self._rollbacks = rollbacks
         self._recorder = recorder
+        self._perform = perform
 
     def add_to(self, routes: HttpRoutes) -> None:
         """Add the routes."""
@@ -171,7 +176,10 @@ class PageRequests:
 
     async def _show_value(self, request: web.Request) -> web.Response:
         answers, ask = self._query(request, ValueQuery)
-        return _json(answers.value(ask))
+        value = answers.value(ask)
+        if value is not None:
+            value["publishOn"] = _topic_that_changes(ask.topic, client_of(request))
+        return _json(msgspec.json.encode(value))
 
     async def _list_backlogs(self, request: web.Request) -> web.Response:
         check_read_access(client_of(request))
@@ -208,13 +216,18 @@ class PageRequests:
         try:
             check_topic_name(ask.topic, deletes=ask.retained and not ask.payload)
             if not client.may_publish(ask.topic):
-                raise web.HTTPForbidden(text=f"{client.name} may not publish on {ask.topic}\n")
+                raise web.HTTPForbidden(
+                    text=_refused(f"{client.name} may not publish on {ask.topic}")
+                )
             self._check_payload(ask.topic, ask.payload.encode())
             if ask.topic.startswith(RELEASE_TOPIC):
                 named = with_sender(b"", _described(client))
                 self._node.publish_nowait(
                     ask.topic, ask.payload, qos=ask.qos, retained=ask.retained, properties=named
                 )
+            elif self._perform is not None and is_operation(ask.topic):
+                # A published operation would be acknowledged while it waits, and its refusal shown to every user.
+                await self._perform(OperationMessage(ask.topic, ask.payload.encode()))
             elif has_records(ask.topic):  # the node decides by the payload what a client may do
                 self._node.ingress.client_publish(
                     ask.topic, ask.payload.encode(), ask.qos, retained=ask.retained
@@ -223,11 +236,11 @@ class PageRequests:
             else:
                 await self._node.publish(ask.topic, ask.payload, qos=ask.qos, retained=ask.retained)
         except ValueError as error:
-            raise web.HTTPBadRequest(text=f"{error}\n") from None
+            raise web.HTTPBadRequest(text=_refused(error)) from None
         except PublishForbidden as error:
-            raise web.HTTPForbidden(text=f"{error}\n") from None
+            raise web.HTTPForbidden(text=_refused(error)) from None
         except Refused as error:
-            raise web.HTTPServiceUnavailable(text=f"{error}\n") from None
+            raise web.HTTPServiceUnavailable(text=_refused(error)) from None
         except StoreFailed as error:
             doubt = PendingChange("the message", "check with its receivers").unknown(
                 f"the device cannot store it: {error}"
@@ -239,9 +252,6 @@ class PageRequests:
 
     def _check_payload(self, topic: str, payload: bytes) -> None:
         """Raise ValueError for a message that devices would refuse, and then list as a problem for every user."""
-        if is_operation(topic):
-            read_operation(topic, payload, self._node.device)
-            return
         class_name, ids = classify(topic).name, parse(topic)
         if class_name in self._world.store.registers_by_class and ids["site"] == self._world.site:
             decode_for_topic(class_name, ids, payload)
@@ -276,6 +286,18 @@ class PageRequests:
 
     def _note(self, client: HttpClient, what: str) -> None:
         self._journal.add("act", "note", f"{_described(client)} {what}")
+
+
+def _topic_that_changes(topic: str, client: HttpClient) -> str | None:
+    """Return the topic on which a client can change a value: its own, or for a merged value that of additions."""
+    kind, slash, _ = topic.removeprefix(PREFIX).partition("/")
+    if topic.startswith(PREFIX) and kind in MERGED_KINDS and slash and not is_operation(topic):
+        topic += "/add"
+    return topic if client.may_publish(topic) else None
+
+
+def _refused(reason: object) -> str:
+    return f"Refused, and nothing has changed: {reason}\n"
 
 
 def _described(client: HttpClient) -> str:

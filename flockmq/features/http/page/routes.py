@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from flockmq.features.history.recent_events import EventJournal
     from flockmq.features.history.recorder import HistoryRecorder
     from flockmq.features.http.page.plan import FloorPlan
+    from flockmq.features.http.page.requests import Perform
     from flockmq.features.http.page.rollbacks import RollbackRunner
     from flockmq.models.publishing.operator_identity import OperatorIdentity
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
@@ -68,6 +69,7 @@ class LivePage:
         learns: Whether users can teach the device labels.
         plan: The floor plan below the map, if the device has one.
         current: Returns the values that the device makes for a new subscriber, which a rollback reads.
+        perform: Applies an operation, or raises its refusal; None on a node without an agent.
     """
 
     def __init__(
@@ -83,6 +85,7 @@ class LivePage:
         learns: bool = False,
         plan: FloorPlan | None = None,
         current: Callable[[str], CurrentValues] = lambda _: (),
+        perform: Perform | None = None,
     ) -> None:
         self._node = node
         self._world = world
@@ -110,6 +113,7 @@ class LivePage:
             drills or {},
             self._rollbacks,
             recorder,
+            perform,
         )
         caption = partial(node.retained_value, CAPTION_TOPIC)
         new_view = partial(FleetView, caption, topics.live_payload)

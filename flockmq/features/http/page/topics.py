@@ -7,8 +7,8 @@ Some topics below `local/flockmq/` are built only for subscribers. The tree coun
 the topic or for the list, so a page that shows something else costs a robot nothing.
 
 Theory of operation: `_retained` and `_transient` hold the values, and `_sorted` holds the topics of both. Additions and
-removals are merged into `_sorted` lazily, at the next query. No message says that a retained value has expired, so each
-query also checks those that can.
+removals are merged into `_sorted` lazily, at the next query. No message says that a retained value or an obstacle has
+expired, so each query also checks those that can.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from flockmq.features.http.page.limits import (
     VALUE_S,
     VALUES_BYTES_MAX,
 )
-from flockmq_agent.contract.local_topics import OBSTACLES_TOPIC
-from flockmq_broker.api.node import expiry_ms
-from flockmq_broker.api.topics import classify, topic_matcher
+from flockmq.features.http.page.search import word_matcher
+from flockmq_broker.api.node import MS, expiry_ms
+from flockmq_broker.api.topics import classify, delivery_policy, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -174,6 +174,7 @@ class TopicTree:
         """Return the newest value of a topic for display; None if there is none."""
         if topic.startswith(_OWN) and "+" not in topic and "#" not in topic:
             self._look_at(topic)
+        self._forget_expired()
         value = self._transient.get(topic)
         if value is None:
             value = self._retained.get(topic)
@@ -206,6 +207,8 @@ class TopicTree:
         self._transient: dict[str, _Value] = {}
         """Non-retained values, least recently updated first."""
         self._transient_bytes = 0
+        self._obstacles: dict[str, int] = {}
+        """When each obstacle in `_transient` expires, at the latest."""
         self._sorted: list[str] = []
         self._added: set[str] = set()
         self._removed: set[str] = set()
@@ -224,9 +227,13 @@ class TopicTree:
         self._looked_at = {each: self._looked_at[each] for each in current[-LOOKED_AT_MAX:]}
         self._looked_at[topic_filter] = now_ns + LOOKING_NS
         if topic_filter not in current:
-            for topic, payload, _ in self._node.ingress.retained_matching(topic_filter):
-                if self._is_dropped(topic):
-                    self._put_transient(topic, _Value(payload, "", now_ns, retained=False))
+            self._take_built(topic_filter)
+
+    def _take_built(self, topic_filter: str) -> None:
+        """Take the values that the device builds for a new subscriber, without retaining them."""
+        for topic, payload, _ in self._node.ingress.retained_matching(topic_filter):
+            if self._is_dropped(topic):
+                self._put_transient(topic, _Value(payload, "", self._clock(), retained=False))
 
     def _load(self) -> None:
         """Load the values that were retained before the page was opened, at a microsecond each."""
@@ -235,13 +242,10 @@ class TopicTree:
         for topic, payload, _ in ingress.retained_matching("#"):
             if topic in self._retained or topic in self._transient:
                 continue
-            self._add(topic)
-            if (
-                _OBSTACLE in topic and classify(topic).name == "obstacle"
-            ):  # stored, but not a retained value
-                self._transient[topic] = _Value(payload, "", now_ns, retained=False)
-                self._transient_bytes += len(topic) + len(payload) + VALUE_OVERHEAD_BYTES
+            if _is_obstacle(topic):  # stored, but not a retained value
+                self._put_transient(topic, _Value(payload, "", now_ns, retained=False))
             else:
+                self._add(topic)
                 self._retained[topic] = _Value(payload, "", 0, retained=True)
                 if (entry := ingress.retained_entry(topic)) and expiry_ms(entry.properties):
                     self._expiring.add(topic)
@@ -275,12 +279,13 @@ class TopicTree:
     def _put_transient(self, topic: str, value: _Value) -> None:
         if topic in self._transient:
             self._forget_transient(topic)
-        if (topic, value.payload) == (OBSTACLES_TOPIC, b"[]"):
-            return  # empty merged values are not listed
         if topic not in self._retained:
             self._add(topic)
         self._transient[topic] = value
         self._transient_bytes += len(topic) + len(value.payload) + VALUE_OVERHEAD_BYTES
+        if _is_obstacle(topic):
+            ttl_ms = delivery_policy(topic, value.payload, 1, retained=False).lifetime_ms
+            self._obstacles[topic] = value.received_ns + ttl_ms * MS
 
     def _is_dropped(self, topic: str) -> bool:
         """Return whether a value does not stay retained, like an empty set."""
@@ -297,9 +302,24 @@ class TopicTree:
 
     def _forget_transient(self, topic: str) -> None:
         value = self._transient.pop(topic)
+        self._obstacles.pop(topic, None)
         self._transient_bytes -= len(topic) + len(value.payload) + VALUE_OVERHEAD_BYTES
         if topic not in self._retained:
             self._remove(topic)
+
+    def _forget_expired(self) -> None:
+        for topic in [each for each in self._expiring if not self._stored_payload(each)]:
+            self._forget_retained(topic)
+        now_ns = self._clock()
+        for topic in [each for each, until_ns in self._obstacles.items() if until_ns < now_ns]:
+            self._forget_transient(topic)
+        while self._transient:
+            topic, value = next(iter(self._transient.items()))
+            if now_ns - value.received_ns < VALUE_S * 1e9:
+                break
+            self._forget_transient(topic)
+            if topic.startswith(_OWN):  # it may merely be unchanged
+                self._take_built(topic)
 
     def _add(self, topic: str) -> None:
         if topic in self._removed:
@@ -318,14 +338,7 @@ class TopicTree:
         self._look_at(f"{_OWN}#")
         if not self._is_loaded:
             self._load()
-        for topic in [each for each in self._expiring if not self._stored_payload(each)]:
-            self._forget_retained(topic)
-        until_ns = self._clock() - int(VALUE_S * 1e9)
-        while self._transient:
-            topic, value = next(iter(self._transient.items()))
-            if value.received_ns > until_ns:
-                break
-            self._forget_transient(topic)
+        self._forget_expired()
         if self._removed:
             self._sorted = [topic for topic in self._sorted if topic not in self._removed]
         if self._added:
@@ -350,6 +363,10 @@ class TopicTree:
         return {"bytes": len(value.payload), "age": age_ms}
 
 
+def _is_obstacle(topic: str) -> bool:
+    return _OBSTACLE in topic and classify(topic).name == "obstacle"
+
+
 def _text(payload: bytes, *, is_cut: bool) -> str | None:
     """Return a payload as text; None if it is binary."""
     if b"\0" in payload:
@@ -366,12 +383,4 @@ def _matcher(text: str) -> Callable[[str], object]:
     Raises:
         TopicError: The text is an invalid topic filter.
     """
-    if "#" in text or "+" in text:
-        return topic_matcher(text)
-    words = text.lower().split()
-
-    def has_all(topic: str) -> bool:
-        lower = topic.lower()
-        return all(word in lower for word in words)
-
-    return has_all
+    return topic_matcher(text) if "#" in text or "+" in text else word_matcher(text)

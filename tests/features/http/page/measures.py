@@ -43,3 +43,9 @@ CLIPPED = """(root) => [root, ...root.querySelectorAll("*")]
   .filter((each) => getComputedStyle(each).overflowY !== "visible" && each.scrollHeight > each.clientHeight + 1)
   .map((each) => each.textContent)"""
 """Returns the texts of an element and its descendants whose lower end is cut off, or hidden by scrolling."""
+
+RECORD_TEXTS = """
+window.drawn = "";
+CanvasRenderingContext2D.prototype.fillText = (text) => (window.drawn += ` ${text}`);
+"""
+"""To run before the page's own scripts. It collects the texts of all canvases in `drawn`."""

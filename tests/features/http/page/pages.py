@@ -10,6 +10,7 @@ from typing import NamedTuple
 import aiohttp
 import msgspec
 
+from flockmq.device import Device
 from flockmq.features.history.recent_events import EventJournal
 from flockmq.features.http.page.routes import LivePage
 from flockmq_agent.contract.messages import Heartbeat, Link, Obstacle, Resources, Status, encode
@@ -31,6 +32,8 @@ from tests.features.http.servers import ServerAtPort
 from tests.support.waiting import DEADLINE_S
 
 SITE = "town"
+WHOLE_PAGE = {"width": 1280, "height": 3000}
+"""A window from which no panel is pushed by one that appears later. Some panels poll only while they are in view."""
 
 
 class Served(NamedTuple):
@@ -83,6 +86,27 @@ async def served(directory, drills=None, recorder=None, plan=None, **options):
 
 
 @contextlib.asynccontextmanager
+async def device_on(page, directory):
+    """Run a whole device `a`, and open its dashboard in a browser's page."""
+    config = {"device": "a", "site": SITE, "state": str(directory)}
+    async with Device(config | {"broker": {"port": 0}, "http": {"port": 0}}) as device:
+        await page.set_viewport_size(WHOLE_PAGE)
+        await load(page, device.report()["http"]["address"])
+        yield device
+
+
+async def load(page, address="/"):
+    """Open a dashboard, and wait until its header and panels are in place, so that no click misses."""
+    await page.goto(address)
+    await page.locator("body:not(.loading)").wait_for()
+
+
+async def choose_row(page, name):
+    """Click a row of the topic tree, without the mouse: a new row may move it while the button is down."""
+    await page.locator("#tree .name").get_by_text(name, exact=True).dispatch_event("click")
+
+
+@contextlib.asynccontextmanager
 async def repeating(node, messages):
     """Publish what a function returns, five times a second."""
 
@@ -126,9 +150,10 @@ def link(device, neighbour, state="up", rtt_ms=1.0):
 
 def obstacle(device, name, state="present", version=1, **fields):
     """Return topic and payload of an obstacle."""
+    fields = {"kind": "car", "ttl_ms": 60_000, **fields}
     event = Obstacle(
-        kind="car", state=state, approach="north", distance_m=5, version=version, at_ms=0, ttl_ms=60_000, **fields
-    )  # fmt: skip
+        state=state, approach="north", distance_m=5, version=version, at_ms=0, **fields
+    )
     return topic_names.obstacle_topic(site=SITE, device=device, obstacle=name), encode(event)
 
 

@@ -3,7 +3,8 @@
 import pytest
 
 from flockmq_agent.contract.limits import LABEL_CHARACTERS_MAX
-from tests.features.http.page.pages import heartbeat, repeating, status
+from flockmq_agent.operations.part import OperationsPart
+from tests.features.http.page.pages import choose_row, device_on, heartbeat, repeating, status
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -23,6 +24,13 @@ def answer_questions(page, *answers):
 
 async def click_when_ready(button):
     await button.and_(button.page.locator(":not([aria-disabled=true])")).click()
+
+
+async def publish(page, topic, payload):
+    await page.get_by_role("button", name="Publish…").click()
+    await page.get_by_label("Topic", exact=True).fill(topic)
+    await page.get_by_label("Payload").fill(payload)
+    await page.get_by_role("button", name="Publish", exact=True).click()
 
 
 def test_kill_says_that_it_waits_until_the_device_is_lost(run, tmp_path):
@@ -108,21 +116,62 @@ def test_removing_a_zone_asks_first(run, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("topic", "reason"),
-    [("flock/v1/town/resources/a", "malformed"), ("local/flockmq/count/loads/add", "oops")],
+    ("topic", "payload", "reason"),
+    [
+        ("flock/v1/town/resources/a", "oops", "malformed"),
+        ("local/flockmq/count/loads/add", "oops", "oops"),
+        ("local/flockmq/count/obstacles/add", "1", "flockmq itself counts"),
+    ],
 )
-def test_mistyped_payload_is_refused_before_it_can_become_a_problem(run, tmp_path, topic, reason):
-    async def story(here, page):
-        await page.goto("/")
-        await page.get_by_role("button", name="Publish…").click()
-        await page.get_by_label("Topic", exact=True).fill(topic)
-        await page.get_by_label("Payload").fill("oops")
-        await page.get_by_role("button", name="Publish", exact=True).click()
-        await page.locator("#sheet output.bad", has_text=reason).wait_for()
-        here.update()
-        assert "invalid" not in {problem.kind for problem in here.problems.now}
+def test_mistake_is_refused_and_is_no_problem_of_the_device(
+    in_browser, tmp_path, topic, payload, reason
+):
+    async def story(page):
+        async with device_on(page, tmp_path) as device:
+            await publish(page, topic, payload)
+            outcome = await page.locator("#sheet output:is(.good, .bad)").text_content()
+            assert outcome.startswith("Refused")
+            assert reason in outcome
+            await device.node.delivered()
+            assert not [*device._parts.require(OperationsPart).problems()]
+            assert not device.report()["invalid"]
 
-    run(story, tmp_path)
+    in_browser(story)
+
+
+def test_operation_that_is_refused_after_a_wait_says_so(in_browser, tmp_path):
+    async def story(page):
+        async with device_on(page, tmp_path) as device:
+            device._parts.require(OperationsPart)._waiting.must_enqueue = lambda _: True
+            await publish(page, "local/flockmq/count/obstacles/add", "1")
+            outcome = await page.locator("#sheet output:is(.good, .bad)").text_content()
+            assert outcome.startswith("Refused")
+
+    in_browser(story)
+
+
+def test_merged_value_offers_an_addition_and_other_values_of_the_device_offer_nothing(
+    in_browser, tmp_path
+):
+    async def story(page):
+        async with device_on(page, tmp_path) as device:
+            await device.add_to_count("loads", 7)
+            value, sheet = page.locator("#value"), page.locator("#sheet")
+            await page.get_by_label("Find topics").fill("local/flockmq/")
+            await choose_row(page, "local/flockmq/device")
+            await value.locator("pre", has_text="town").wait_for()
+            assert not await value.get_by_role("button", name="Publish").count()
+
+            await choose_row(page, "local/flockmq/count/loads")
+            await value.get_by_role("button", name="Publish").dispatch_event("click")
+            topic = await sheet.get_by_label("Topic").input_value()
+            assert topic == "local/flockmq/count/loads/add"
+            assert not await sheet.get_by_label("Payload").input_value()
+            await sheet.get_by_label("Payload").fill("2")
+            await sheet.get_by_role("button", name="Publish", exact=True).click()
+            await value.locator("pre", has_text="9").wait_for()
+
+    in_browser(story)
 
 
 def test_unedited_value_keeps_its_line_ends(run, tmp_path):

@@ -5,6 +5,7 @@ import time
 import pytest
 
 from flockmq_broker.api.node import with_expiry
+from tests.features.http.page.pages import choose_row, device_on
 
 pytestmark = pytest.mark.slow
 
@@ -49,3 +50,16 @@ def test_value_says_what_is_still_retained_and_that_a_selection_holds_it(run, tm
         assert await value.locator("pre").text_content() == "B"
 
     run(story, tmp_path)
+
+
+def test_empty_list_of_obstacles_is_a_value(in_browser, tmp_path):
+    async def story(page):
+        async with device_on(page, tmp_path) as device:
+            await device.report_obstacle("rock-1", "rock", 1, 2, ttl_s=3_600)
+            await page.get_by_label("Find topics").fill("local/flockmq/obstacles")
+            await choose_row(page, "local/flockmq/obstacles")
+            await page.locator("#value pre", has_text="rock-1").wait_for()
+            await device.remove_obstacle("rock-1")
+            await page.locator("#value pre").get_by_text("[]", exact=True).wait_for()
+
+    in_browser(story)

@@ -37,7 +37,7 @@ def test_worst_problem_is_the_title_and_the_others_follow(tmp_path):
     ]
     found = verdict(tmp_path, {"problems": problems}, states={"a": "up", "b": "up"})
     assert (found["level"], found["title"]) == ("bad", "b: door is silent")
-    assert found["text"] == "It is away."
+    assert found["text"] == "Details: it is away."
     assert [other["title"] for other in found["others"]] == ["a: the disk is nearly full"]
 
 

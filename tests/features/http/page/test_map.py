@@ -15,7 +15,7 @@ from flockmq_agent.contract.payloads.floor import FloorLayout, SearchedTile, Sea
 from flockmq_agent.core.config.tables.floor import PlanConfig
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from tests.features.history.stopping import CAMERA, hall_after_a_stop
-from tests.features.http.page.measures import CLIPPED
+from tests.features.http.page.measures import CLIPPED, RECORD_TEXTS
 from tests.features.http.page.pages import (
     heartbeat,
     landmark,
@@ -23,8 +23,10 @@ from tests.features.http.page.pages import (
     link,
     obstacle,
     rectangle,
+    repeating,
     resources,
     scan,
+    status,
     track,
     white_png,
 )
@@ -322,5 +324,33 @@ def test_problems_above_the_map_are_shown_whole(run, tmp_path, width, height):
         assert await page.locator("#verdict").evaluate(CLIPPED) == []
         await page.get_by_text("more problems").click()
         await page.locator("#verdict li").first.wait_for(state="hidden")
+
+    run(story, tmp_path)
+
+
+def test_class_is_spelt_as_an_agent_has_reported_it(run, tmp_path):
+    async def story(here, page):
+        here.node.publish_nowait(*landmark("2-b", "agv", 15, 2))
+        place = {"x_m": 1, "y_m": 2, "frame": "hall"}
+        here.node.publish_nowait(*obstacle("b", "7", kind="AGV", ttl_ms=3_600_000, **place))
+        await page.goto("/")
+        await page.locator("#map .objects").get_by_text("2 \u00d7 AGV", exact=True).wait_for()
+        await page.locator("#map .legend").get_by_text("AGV", exact=True).wait_for()
+
+    run(story, tmp_path)
+
+
+def test_reason_beside_a_robot_is_drawn_whole(run, tmp_path):
+    why = "the reading of the front lidar is older than its limit, so the way ahead is unknown"
+
+    def messages():
+        yield from (status("r2"), heartbeat("r2"), layout("r2", (0, 0, 0)))
+        yield resources("r2", 0, stop="off", stop_reasons={"model": why})
+
+    async def story(here, page):
+        await page.add_init_script(RECORD_TEXTS)
+        async with repeating(here.node, messages):
+            await page.goto("/")
+            await page.wait_for_function("(why) => window.drawn.includes(why)", arg=why)
 
     run(story, tmp_path)

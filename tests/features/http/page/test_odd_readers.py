@@ -223,7 +223,7 @@ def test_page_shows_nothing_outdated_and_leaves_nothing_out(run, tmp_path):
         await page.goto("/")
         assert await page.evaluate(script) == {
             "events": ["after it"],
-            "problems": ["One.", "Other."],
+            "problems": ["Details: one.", "Details: other."],
             "small": ["0.0004", "0.000000025"],
             "chosen": [[], ""],
         }

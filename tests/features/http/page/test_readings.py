@@ -88,6 +88,13 @@ def test_questions(find, question, paths, more):
     assert found["more"] == more
 
 
+@pytest.mark.parametrize("words", ["TÜR", "tu\u0308r"])
+async def test_search_finds_both_spellings_of_an_accent(words):
+    paths = ["sensor/a/b/tu\u0308r", "sensor/a/b/tür"]
+    found = await find_readings(World(SITE, "a").snapshot(), ReadingsQuery(words), S, paths)
+    assert [path for path, _, _ in found["rows"]] == paths
+
+
 async def test_results_of_models_have_rows_unless_they_are_many():
     world = World(SITE, "a")
     outputs = {"label": ["waste"], "odds": [{"fine": 0.1}]}

@@ -139,6 +139,6 @@ def test_all_is_not_well_while_a_robot_may_not_move_and_its_crashed_agent_is_nam
     print([title, text, why, held.text, result]);
     """
     assert run_script(tmp_path, BROWSER + program) == [
-        "r2 and r10: may not move", "No pose.", "the agent has crashed",
+        "r2 and r10: may not move", "Details: no pose.", "the agent has crashed",
         "the agent has crashed", "speed 1 (8 s ago)",
     ]  # fmt: skip

@@ -4,14 +4,12 @@ import json
 
 import pytest
 
-from flockmq.device import Device
 from flockmq.features.http.page.limits import ELEMENTS_SHOWN, SHARED_MAX
 from flockmq.features.http.page.shared_state import shared_record
-from flockmq.features.http.part import HttpPart
 from flockmq_agent.operations.record_feed import RecordFeed
 from flockmq_agent.world.views.tables import RECORDS_SHOWN
 from flockmq_broker.topics.topic_names import count_topic
-from tests.features.http.page.pages import SITE
+from tests.features.http.page.pages import SITE, device_on
 
 
 def share(device, name, total):
@@ -87,11 +85,8 @@ def test_table_is_shown_with_its_first_keys_until_it_is_empty(run, tmp_path):
 
 @pytest.mark.slow
 def test_counter_that_returns_to_zero_stays_on_the_dashboard(in_browser, tmp_path):
-    config = {"device": "a", "state": str(tmp_path), "broker": {"port": 0}, "http": {"port": 0}}
-
     async def story(page):
-        async with Device(config) as device:
-            await page.goto(f"http://127.0.0.1:{device._parts.require(HttpPart).port}")
+        async with device_on(page, tmp_path) as device:
             await page.get_by_label("Find topics").fill("local/flockmq/count/+")
             for total in "30":
                 await device.publish("local/flockmq/count/rocks/set", total)

@@ -5,6 +5,7 @@ import pytest
 from flockmq.features.http.page import topics as module
 from flockmq.features.http.page.topics import TopicTree
 from flockmq.features.sites.remote_site import RemoteSiteView
+from flockmq_agent.contract.local_topics import OBSTACLES_TOPIC
 from flockmq_broker.topics.delivered import Delivered
 
 
@@ -86,6 +87,25 @@ async def test_search_takes_words_and_filters(node, topics):
     assert names(await find(topics, "nothing")) == []
 
 
+@pytest.mark.parametrize("words", ["TÜR", "tu\u0308r"])
+async def test_search_finds_both_spellings_of_an_accent(node, topics, words):
+    for topic in ("a/tür", "b/tu\u0308r", "c/tur"):
+        node.send(topic)
+    assert names(await find(topics, words)) == [("a/tür", None), ("b/tu\u0308r", None)]
+
+
+def test_unchanged_value_that_the_device_builds_stays_while_a_page_looks(node):
+    now_ns = 10**12
+    topics = TopicTree(node, lambda: now_ns)
+    topics.watch(True)
+    node.retained_matching = lambda topic_filter: (
+        [(OBSTACLES_TOPIC, b"[]", 0)] * (topic_filter != "#")
+    )
+    for _ in range(int(module.VALUE_S) + 2):
+        assert names(topics.below("", 10)) == [(OBSTACLES_TOPIC, None)]
+        now_ns += 10**9
+
+
 def test_only_the_obstacles_of_devices_are_forgotten(node):
     """Devices keep them without being retained, so nothing deletes them."""
     now_ns = 10**12
@@ -103,12 +123,17 @@ def test_missed_event_does_not_replace_the_newest_one_of_its_obstacle(node, topi
     assert topics.value(topic)["text"] == "gone"
 
 
-def test_obstacle_of_a_remote_site_is_shown():
+def test_obstacles_of_a_remote_site_are_shown_until_they_expire():
+    now_ns, prefix = 10**12, "flock/v1/north/obstacle/a/"
     site = RemoteSiteView("north", lambda _: [], lambda: 1, lambda: 1)
-    topics = TopicTree(site, lambda: 10**12)
+    topics = TopicTree(site, lambda: now_ns)
     topics.watch(True)
-    site.receive([(topic := "flock/v1/north/obstacle/a/1", b"present", 1)])
-    assert topics.value(topic)["text"] == "present"
+    site.receive([(f"{prefix}{ttl_s}", b'{"ttl_ms":%d000}' % ttl_s, 1) for ttl_s in (1, 3, 5)])
+    assert topics.value(f"{prefix}1")["text"] == '{"ttl_ms":1000}'
+    now_ns += 2 * 10**9
+    assert topics.value(f"{prefix}1") is None
+    now_ns += 2 * 10**9
+    assert names(topics.below(prefix, 10)) == [("5", None)]
 
 
 def test_deleted_values_disappear(node, topics):

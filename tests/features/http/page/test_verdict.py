@@ -44,7 +44,7 @@ def test_rover_has_a_speed_only_while_its_motors_follow_the_model(in_browser, tm
             )
             for report, text in (
                 ({}, "the agent does not report what the motors do"),
-                ({"follows": "nothing", "why": "a read hangs", "fault": True}, "A read hangs."),
+                ({"follows": "nothing", "why": "a read hangs", "fault": True}, "a read hangs."),
             ):
                 motors.update(report)
                 await verdict.filter(has_text=text).wait_for()
@@ -93,9 +93,23 @@ def test_refused_login_is_listed_below_the_headline(run, tmp_path):
     async def story(here, page):
         here.problems.update = lambda _: (refused,)
         await page.goto("/")
-        await page.get_by_text("a: logins refused r1 tried it.").wait_for()
+        await page.get_by_text("a: logins refused Details: r1 tried it.").wait_for()
         assert "r1 tried" in await page.locator("#verdict ol").text_content()
         assert await page.locator("h1").text_content() == "All is well"
+
+    run(story, tmp_path)
+
+
+def test_name_at_the_beginning_of_a_text_keeps_its_case(run, tmp_path):
+    split = Problem("split", "cellar is cut off", why="gateway hears it", do="mosquitto must run")
+
+    async def story(here, page):
+        here.problems.update = lambda _: (split,)
+        await page.goto("/")
+        await page.get_by_role("heading", name="is cut off").wait_for()
+        await page.get_by_text("cellar is cut off", exact=True).wait_for()
+        text = "Details: gateway hears it. Suggested fix: mosquitto must run."
+        await page.get_by_text(text, exact=True).wait_for()
 
     run(story, tmp_path)
 

@@ -180,18 +180,11 @@ export function names(list, most = 4) {
 
 /** Merge the items that have the same `key(item)`. Each result has the `devices` of all. */
 export function byDevices(items, key) {
-  const groups = new Map();
-  for (const item of items) {
-    if (!groups.has(key(item))) groups.set(key(item), { ...item, devices: [] });
-    groups.get(key(item)).devices.push(item.device);
-  }
-  for (const { devices } of groups.values()) devices.sort(byName);
-  return [...groups.values()];
+  return [...Map.groupBy(items, key).values()].map((group) => ({ ...group[0], devices: group.map(({ device }) => device).sort(byName) }));
 }
 
-/** Return "6 × pallet and 1 × person" for a list of kinds, the most frequent first, and then by name. */
-export function tally(kinds) {
-  const numbers = new Map();
-  for (const kind of kinds) numbers.set(kind, (numbers.get(kind) ?? 0) + 1);
-  return names([...numbers].sort().sort(([, a], [, b]) => b - a).map(([kind, number]) => `${whole(number)} × ${kind}`), 3);
+/** Return "6 × pallet and 1 × person" for a list of objects, the most frequent kind first, and then by name. */
+export function tally(objects, kindOf = ({ kind }) => kind) {
+  const numbers = [...Map.groupBy(objects, kindOf)].map(([kind, all]) => [kind, all.length]);
+  return names(numbers.sort().sort(([, a], [, b]) => b - a).map(([kind, number]) => `${whole(number)} × ${kind}`), 3);
 }

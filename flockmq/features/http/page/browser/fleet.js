@@ -251,15 +251,14 @@ export class Fleet {
 /** Return a key that is equal for the same problem on several devices. A device's own state is a sentence about it alone. */
 const sameProblem = ({ kind, device, what, why, do: remedy }) => JSON.stringify([kind === "device" ? device : !device, what, why, remedy]);
 
-/** Format a problem for display. */
+/** Format a problem for display. Its texts may begin with a name, so they keep their case. */
 function inWords({ kind, device, devices, what, level = "bad", why, do: remedy, for_s: seconds = 0 }) {
-  const since = seconds >= 1 && `since ${moment(Date.now() - 1000 * seconds)}`;
-  const sentences = [why, remedy, since].filter(Boolean).map((text) => `${capital(text)}.`);
+  const since = seconds >= 1 && `Since ${moment(Date.now() - 1000 * seconds)}.`;
+  const text = [why && `Details: ${why}.`, remedy && `Suggested fix: ${remedy}.`, since].filter(Boolean).join(" ");
   const separator = kind === "device" ? " " : ": "; // the device is the subject, as in "cellar is lost"
-  return { level: level === "note" ? "note" : "bad", title: device ? names(devices) + separator + what : capital(what), text: sentences.join(" ") };
+  return { level: level === "note" ? "note" : "bad", title: device ? names(devices) + separator + what : what, text };
 }
 
 const those = (section, state) => [...section.keys()].filter((name) => section.get(name) === state);
 const briefly = (value) => (typeof value === "number" ? rounded(value, Math.max(Math.abs(value), 1)) : value);
-const capital = (text) => text.replace(/^[a-z](?=[a-z]*([ ,]|$))/, (first) => first.toUpperCase()); // not of a name such as r1
 const pair = (a, b) => (a < b ? `${a} ${b}` : `${b} ${a}`);

@@ -49,6 +49,7 @@ export class Floor {
     this.seen = objects.filter(({ observers }) => observers.length).sort((a, b) => (order(a) < order(b) ? -1 : 1));
     this.remembered = objects.filter(({ observers }) => !observers.length);
     this.classes = Map.groupBy([...this.seen, ...this.remembered], ({ kind }) => kind);
+    this.spellings = new Map(this.seen.filter(({ spelling }) => spelling).map(({ kind, spelling }) => [kind, spelling]));
     for (const { kind, holder, dismissed } of objects.filter((object) => object.holder || isLandmark(object))) {
       if (this.wanted.size < CLASSES_MAX) this.wanted.add(kind);
       this.hasJob ||= Boolean(holder || dismissed);
@@ -68,6 +69,11 @@ export class Floor {
     const links = fleet.pairs().filter(([a, b, state]) => this.places.has(a) && this.places.has(b) && ["up", "down"].includes(state));
     this.links = links.length > LINKS_MAX ? [] : links;
     this.fit(now);
+  }
+
+  /** Return a class as agents spell it. Objects have it in lower case. */
+  spelt(kind) {
+    return this.spellings.get(kind) ?? kind;
   }
 
   /** Return whether an object is a detection of a wanted class that is not a target yet. Many of these are false. */

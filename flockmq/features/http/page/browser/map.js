@@ -133,7 +133,7 @@ export class FloorMap extends Surface {
   describe() {
     const { floor, fleet } = this;
     const objects = [...floor.objects.values()];
-    const seen = objects.length ? tally(objects.map(({ kind }) => kind)) : floor.observers.size ? "nothing in sight" : "no data";
+    const seen = objects.length ? tally(objects, ({ kind }) => floor.spelt(kind)) : floor.observers.size ? "nothing in sight" : "no data";
     const solids = floor.hall.shelves.length ? `; ${count(floor.hall.shelves.length, "solid")}` : "";
     const summary = `${seen}${leftOut(fleet.more.objects)}${floor.isScanned ? `; ${count(floor.observers.size, "observer")}` : ""}${solids}`;
     write(this.about, summary);
@@ -149,7 +149,7 @@ export class FloorMap extends Surface {
       return { title: name, model: inferring.get(name), ...(this.noteOn(name) ?? { text: observes || sees ? `${floor.isScanned ? "sees" : "reports"} ${count(sees, "object")}` : floor.places.has(name) ? "reports nothing" : "not on this map" }) };
     }, this.onDevice);
     this.list("zones", [...floor.zones.keys()].sort(byName), (name) => ({ title: name, text: zoneWords(floor.zones.get(name)) }));
-    const claimed = new Map(objects.filter(({ holder }) => holder).map(({ holder, kind, label, name }) => [holder, `${kind} ${label ?? name}`]));
+    const claimed = new Map(objects.filter(({ holder }) => holder).map(({ holder, kind, label, name }) => [holder, `${floor.spelt(kind)} ${label ?? name}`]));
     for (const { name, searches } of floor.places.values()) if (searches) claimed.set(name, "ground to search");
     this.list("claims", [...claimed.keys()].sort(byName), (holder) => ({ title: holder, text: claimed.get(holder) }));
     const kinds = [...floor.classes.keys()].slice(0, CLASSES_MAX).sort(byName);
@@ -167,7 +167,7 @@ export class FloorMap extends Surface {
       const who = [...new Set(objects.flatMap(({ observers }) => observers.map(deviceOf)))].sort(byName);
       const unseen = objects.filter(({ observers }) => !observers.length).length;
       const text = [who.length > 2 ? count(who.length, "device") : names(who), unseen && `${who.length ? `${whole(unseen)} ` : ""}remembered`].filter(Boolean).join("; ");
-      return { title: `${whole(objects.length)} × ${kind}`, text, why: idsOf(objects), isCurrent: this.floor.objects.get(this.chosen)?.kind === kind };
+      return { title: `${whole(objects.length)} × ${this.floor.spelt(kind)}`, text, why: idsOf(objects), isCurrent: this.floor.objects.get(this.chosen)?.kind === kind };
     }, (kind) => {
       const ids = of(kind).map(({ name }) => name);
       this.choose(ids[ids.indexOf(this.chosen) + 1] ?? null);
@@ -182,7 +182,7 @@ export class FloorMap extends Surface {
       const all = (classes.get(kind) ?? []).filter((object) => !this.floor.isUnconfirmed(object));
       const [claimed, dismissed] = ["holder", "dismissed"].map((key) => all.filter((object) => object[key]).length);
       const text = [`${whole(all.length - dismissed)} left`, claimed && `${claimed} claimed`, dismissed && `${whole(dismissed)} dismissed`];
-      return { title: kind, text: text.filter(Boolean).join("; ") };
+      return { title: this.floor.spelt(kind), text: text.filter(Boolean).join("; ") };
     });
   }
 
@@ -191,7 +191,7 @@ export class FloorMap extends Surface {
     const { remembered, hall, links, isScanned, searched } = this.floor;
     const [places, observers] = [[...this.floor.places.values()], [...this.floor.observers.values()]];
     const entries = [
-      ...kinds.map((kind) => [kind, symbolOf(kind)]),
+      ...kinds.map((kind) => [this.floor.spelt(kind), symbolOf(kind)]),
       remembered.length && ["remembered"],
       objects.some(({ dismissed }) => dismissed) && ["dismissed", STRIKE],
       places.some(({ fixed }) => fixed) && ["device", CAMERA],
@@ -234,7 +234,7 @@ export class FloorMap extends Surface {
     const [x, y, speed] = [...position, Math.hypot(...velocity)].map((number) => rounded(number, 10));
     const estimate = isTracked ? `, ± ${rounded(error, 1)} m; ${speed} m/s` : "";
     const state = [who, holder && `claimed by ${holder}`, dismissed && "dismissed"].filter(Boolean).join("; ");
-    return [h("b", { text: `${kind} ${label ?? name}` }), h("span", { text: state }), h("small", { text: `x ${x} m, y ${y} m${estimate}${radius ? `; radius ${rounded(radius, 1)} m` : ""}` })];
+    return [h("b", { text: `${this.floor.spelt(kind)} ${label ?? name}` }), h("span", { text: state }), h("small", { text: `x ${x} m, y ${y} m${estimate}${radius ? `; radius ${rounded(radius, 1)} m` : ""}` })];
   }
 }
 

@@ -25,20 +25,12 @@ export class Obstacles extends Surface {
   }
 
   update(fleet) {
-    const around = new Map();
-    const frames = new Map();
-    const kinds = [];
-    for (const [key, [kind, approach, metres, x, y, frame]] of fleet.obstacles) {
+    const obstacles = [...fleet.obstacles].map(([key, [kind, approach, metres, x, y, frame]]) => {
       const [device, id] = key.split(" ");
-      kinds.push(kind);
-      if (x != null) {
-        if (!frames.has(frame)) frames.set(frame, []);
-        frames.get(frame).push({ device, kind, x, y });
-      } else {
-        if (!around.has(device)) around.set(device, []);
-        around.get(device).push({ id, kind, approach, metres });
-      }
-    }
+      return { device, id, kind, approach, metres, x, y, frame };
+    });
+    const around = Map.groupBy(obstacles.filter(({ x }) => x == null), ({ device }) => device);
+    const frames = Map.groupBy(obstacles.filter(({ x }) => x != null), ({ frame }) => frame);
     for (const name of around.keys()) this.known.add(name);
     for (const name of this.known) {
       if (!fleet.states.has(name)) this.known.delete(name);
@@ -50,7 +42,7 @@ export class Obstacles extends Surface {
     this.metres = nice(Math.max(5, ...distances), [1, 1.5, 2, 3, 5, 7.5, 10]); // from each device to its outer circle
     const total = fleet.obstacles.size;
     const reach = distances.length && !this.placed.length ? ` within ${this.metres} m` : "";
-    this.about.textContent = total ? `${tally(kinds)}${reach}${leftOut(fleet.more.obstacles)}` : "none in sight";
+    this.about.textContent = total ? `${tally(obstacles)}${reach}${leftOut(fleet.more.obstacles)}` : "none in sight";
     const seen = this.around.map(([device, all]) => [device, all.length]).filter(([, number]) => number);
     this.canvas.setAttribute("aria-label", total
       ? `${count(total, "object")}: ${seen.slice(0, 20).map(([device, number]) => `${number} at ${device}`).join(", ")}`

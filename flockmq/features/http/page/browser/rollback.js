@@ -10,7 +10,7 @@ const ROLLBACK_MS = 600_000; // the device first uploads missing files, which ta
 export function rollback(fleet, model) {
   const rollout = () => fleet.rollouts().find(({ name }) => name === model);
   const version = rollout()?.version ?? "";
-  const [result, offer] = [h("output", { role: "status" }), h("div", { class: "buttons" })];
+  const [result, offer] = [h("output"), h("div", { class: "buttons" })];
   let published = null;
 
   async function publish(to) {

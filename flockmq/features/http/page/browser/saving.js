@@ -18,7 +18,7 @@ export function save(change, result) {
 export function zoneForm(device) {
   const name = h("input", { required: true, maxlength: 32, autocomplete: "off", placeholder: "press" });
   const corners = h("input", { required: true, autocomplete: "off", placeholder: "[[0, 0], [2, 0], [2, 1.5]]" });
-  const result = h("output", { role: "status" });
+  const result = h("output");
   const send = (value) => name.reportValidity() && save({ device, values: { [name.value]: value } }, result);
   const onsubmit = once(() => {
     try {

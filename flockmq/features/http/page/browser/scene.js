@@ -9,7 +9,8 @@ const CROWD = 150; // with more objects than this in view, they are small and ha
 const LABELS_MAX = 24; // with more than this in view, only the followed robot and devices in trouble have a label
 const SIDES = [[0, 1], [0, -1], [1, 0], [-1, 0], [1, 1], [-1, 1], [1, -1], [-1, -1]];
 const NARROW = 520; // pixels; on a narrower map, labels are smaller and give no reasons
-const WHY_MAX = 48; // characters of a reason on the map; the list beside it has all
+const LINE = /\S.{0,47}(?!\S)|\S+/g; // a reason wraps after 48 characters
+const LINES_MAX = 3; // a longer reason is only in the list beside the map
 const ID_MAX = 16;
 
 export class Scene {
@@ -239,7 +240,8 @@ export class Scene {
     context.restore();
     const lines = [[name, colours.text, 600]];
     if (note) lines.push([note.text, alarm ?? colours.good, 600]);
-    if (note?.why && this.surface.width >= NARROW) lines.push([shortened(note.why.replaceAll("`", ""), WHY_MAX), alarm, 400]);
+    const why = note?.why?.replaceAll("`", "").match(LINE) ?? [];
+    if (why.length <= LINES_MAX && this.surface.width >= NARROW) lines.push(...why.map((line) => [line, alarm, 400]));
     this.labels.push({ key: name, x, y, reach: [1.9 * unit, 1.5 * unit], lines, isUrgent: note?.isBad || name === this.followed });
     this.targets.push({ x, y, device: deviceOf(name) });
   }

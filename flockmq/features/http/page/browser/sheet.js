@@ -108,7 +108,7 @@ export class Sheet {
 
   /** Offer to release a held robot. */
   offerRelease(name) {
-    const result = h("output", { role: "status" });
+    const result = h("output");
     const run = once(() => report(result, `Asking ${name}…`, async () => {
       const answer = await order("release", { device: name });
       return `${name} is released.${answer ? ` ${answer.kept}.` : ""}`;
@@ -170,7 +170,7 @@ export class Sheet {
     };
     fields.payload.value = payload;
     const unedited = fields.payload.value; // a text area turns CRLF into LF
-    const result = h("output", { role: "status" });
+    const result = h("output");
     const send = once(() => report(result, "Publishing…", async () => {
       const { topic: to, payload: text, qos, retained } = fields;
       await order("publish", { topic: to.value, payload: text.value === unedited ? payload : text.value, qos: Number(qos.value), retained: retained.checked });
@@ -189,7 +189,7 @@ export class Sheet {
 
   /** Ask the demo for a fault. The sheet closes when that shows. */
   drill(drill, subject = "") {
-    const result = h("output", { role: "status" });
+    const result = h("output");
     const up = this.fleet.inState("up");
     this.open(() => {
       const isDone = document.body.matches(".old") || up.some((name) => this.fleet.states.get(name) === "lost");

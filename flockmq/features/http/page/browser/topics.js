@@ -6,6 +6,7 @@ import { ask } from "./feed.js";
 import { Searchable } from "./polled.js";
 
 const ROWS = 100;
+const BRANCHES_MAX = 32; // the server's limit per query, with the root
 const DEPTH_MAX = 20; // deeper JSON is not indented further, which would fill the panel with spaces
 const EVERY_MS = 1000;
 
@@ -25,7 +26,7 @@ export class Topics extends Searchable {
 
   question() {
     const find = this.search.value.trim();
-    return find ? { find, rows: this.rows } : { below: ["", ...this.open].slice(0, 32), rows: this.rows };
+    return find ? { find, rows: this.rows } : { below: ["", ...this.open], rows: this.rows };
   }
 
   async draw(levels, _askedAt, { find = "", below }) {
@@ -84,6 +85,7 @@ export class Topics extends Searchable {
 
   toggle(path) {
     if (!this.open.delete(path)) this.open.add(path);
+    if (this.open.size >= BRANCHES_MAX) this.open.delete([...this.open].find((other) => !path.startsWith(other)) ?? path); // the oldest, unless it leads here
     this.refresh();
   }
 
@@ -120,7 +122,8 @@ export class Topics extends Searchable {
     if (topic !== this.topic) return;
     const content = value?.text ?? value?.hex;
     if (this.shown?.topic !== topic) this.frame(topic);
-    const { about, text, rest } = this.shown;
+    const { about, text, rest, publish } = this.shown;
+    publish.hidden = !(this.acts && value?.publishOn);
     const selection = getSelection(); // a value that is being read or copied stays
     if (!selection.isCollapsed && text.contains(selection.anchorNode) && content !== this.shown.content) return write(about, "This value has changed. Clear the selection to see it.");
     if (!value) {
@@ -148,16 +151,17 @@ export class Topics extends Searchable {
       this.isWhole = true;
       this.refresh();
     } });
-    this.shown = { topic, about: h("p", { class: "soft" }), text: h("pre", { tabindex: "0" }), rest: h("p", { hidden: true }, h("span"), whole) };
-    const publish = this.acts && h("button", { class: "small", text: "Publish…", onclick: () => this.publish(topic) });
-    this.value.replaceChildren(h("h3", { text: topic }), this.shown.about, this.shown.rest, this.shown.text, publish || "");
+    const publish = h("button", { class: "small", text: "Publish…", onclick: () => this.publish(topic) });
+    this.shown = { topic, about: h("p", { class: "soft" }), text: h("pre", { tabindex: "0" }), rest: h("p", { hidden: true }, h("span"), whole), publish };
+    this.value.replaceChildren(h("h3", { text: topic }), this.shown.about, this.shown.rest, this.shown.text, publish);
+    requestAnimationFrame(() => this.value.scrollIntoView({ block: "nearest" })); // once filled; a phone has it below the tree
   }
 
-  /** Offer the whole value for publishing, even if only its beginning is shown. */
+  /** Offer the whole value for publishing, even if only its beginning is shown. A merged value offers an addition. */
   async publish(topic) {
     try {
-      const { text, retained } = (await ask("value", { topic, whole: true })) ?? {};
-      this.onPublish({ topic, payload: text ?? "", retained: retained && text != null }); // an empty retained payload would delete the binary value
+      const { text, retained, publishOn = topic } = (await ask("value", { topic, whole: true })) ?? {};
+      this.onPublish(publishOn !== topic ? { topic: publishOn } : { topic, payload: text, retained: retained && text != null }); // an empty retained payload would delete the binary value
     } catch (error) {
       write(this.about, error.message);
     }
