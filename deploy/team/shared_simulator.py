@@ -75,6 +75,7 @@ class Body:
     driven_s: float = 0
     driven_m: float = 0
     picks: int = 0
+    is_lifting: bool = False  # whether the gripper is lifting a piece
     is_touching: bool = False
     past: deque[tuple[complex, float]] = field(default_factory=lambda: deque(maxlen=20))
 
@@ -177,7 +178,7 @@ class Yard:
         if piece and piece.is_stain:
             piece.is_tried, piece = True, None
         if piece:
-            piece.gone_s = body.picks_until_s
+            piece.gone_s, body.is_lifting = body.picks_until_s, True
             self.picks_s.append(piece.gone_s)
             self._say(f"{rover} has collected a {piece.kind}; {len(self.litter())} left")
         else:
@@ -204,6 +205,7 @@ class Yard:
         return Frame(seen, round(ticks * TICK_S * 1000), (place, heading_rad), believed)
 
     def _move(self, body: Body) -> None:
+        body.is_lifting &= self._now_s < body.picks_until_s
         may_move = body.picks_until_s <= self._now_s < body.commanded_s + TIMEOUT_S
         speed_mps, turn_radps = body.command if may_move else (0, 0)
         body.speed_mps += _limit(speed_mps - body.speed_mps, ACCELERATION_MPS2 * TICK_S)
