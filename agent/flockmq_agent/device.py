@@ -396,7 +396,7 @@ class BaseDevice(Startable):
         """Return what the device's model would be given now: `values` by input, and the ids of their `rows`.
 
         The arrays have the shapes and types of the running version. Before any version runs, all inputs of
-        `[model.inputs]` are returned, and a table has one row for each object.
+        `[model.inputs]` are returned as flat arrays.
 
         Raises:
             ConfigError: device.toml has no [model.inputs].

@@ -266,6 +266,7 @@ def lockstep_threads() -> Iterator[None]:
 
     def connect(own: socket.socket, address: Any) -> None:
         if current_thread() is not None:
+            own.close()
             raise ConfigError(
                 f"it connects to {address}, but other programs run on real time; let `create_simulator(seed)` of "
                 "shared_simulator.py return the simulator, and call that directly"

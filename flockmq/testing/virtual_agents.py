@@ -13,7 +13,8 @@ import os
 import re
 import sys
 import tempfile
-from functools import cache, partial
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -29,7 +30,6 @@ from rover_control.runner import Runner, check_agent_class, describe_error, hard
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from types import CodeType
 
     from flockmq_agent.core.config.device_config import Config
     from rover_control.runner import DeviceConnection
@@ -100,9 +100,8 @@ class VirtualAgents:
         """Run a rover's agent until cancelled. `connect` is called in the agent's thread. Raises as `run_simulator`."""
 
         def main() -> None:
-            exec(
-                _compiled(file, file.read_bytes()), {"__name__": "__main__", "__file__": str(file)}
-            )  # noqa: S102 - the user's own program
+            code = compile(file.read_bytes(), file, "exec", dont_inherit=True)
+            exec(code, {"__name__": "__main__", "__file__": str(file)})  # noqa: S102 - the user's own program
             raise ConfigError(_NEEDS_AGENT)
 
         def run(agent: type[rover_control.Agent], **_login: object) -> None:
@@ -200,8 +199,10 @@ class _Surroundings:
         for at, (owner, name, value) in enumerate(self._attributes):
             self._attributes[at] = owner, name, getattr(owner, name)
             setattr(owner, name, value)
-        directory, self._directory = self._directory, os.getcwd()  # noqa: PTH109 - pathlib is slower
-        os.chdir(directory)
+        with suppress(FileNotFoundError):  # the folder may be deleted before its programs end
+            present = os.getcwd()  # noqa: PTH109 - pathlib is slower
+            os.chdir(self._directory)
+            self._directory = present
 
     __enter__ = __exit__ = _swap
 
@@ -217,11 +218,6 @@ class _Lines(io.TextIOBase):
         for line in lines:
             self._scheduler.call(partial(self._show, line))
         return len(text)
-
-
-@cache
-def _compiled(file: Path, source: bytes) -> CodeType:
-    return compile(source, file, "exec", dont_inherit=True)
 
 
 def _refuse(*_: object, **__: object) -> NoReturn:

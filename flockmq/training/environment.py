@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import atexit
 import math
 import random
-import weakref
 from itertools import pairwise
 from numbers import Real
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from gymnasium.utils import EzPickle
 from pettingzoo import ParallelEnv
@@ -29,17 +29,15 @@ if TYPE_CHECKING:
     from gymnasium import spaces
 
     from flockmq_agent.core.config.device_config import Config
-    from flockmq_agent.core.interfaces.backend import Array, Backend
+    from flockmq_agent.core.interfaces.backend import Backend
 
 __all__ = ["SwarmEnv"]
 
-Arrays: TypeAlias = "dict[str, Array]"
-"""A model's inputs or outputs, by name."""
 _NAME_LISTS: Final = list, tuple, set, frozenset
 _SPLIT_FORM: Final = 'write each split as (from_s, until_s, rovers), such as (10, 20, ["r1", "r2"])'
 
 
-class SwarmEnv(ParallelEnv[str, Arrays, Arrays], EzPickle):
+class SwarmEnv(ParallelEnv[str, Any, Any], EzPickle):  # type: ignore[misc]  # mypy skips these packages
     """A swarm's folder as a PettingZoo `ParallelEnv`, in which a policy takes the place of the model.
 
     The folder's agents and simulator run on virtual time, with the tracker, the map and the claims of real devices.
@@ -52,7 +50,7 @@ class SwarmEnv(ParallelEnv[str, Arrays, Arrays], EzPickle):
 
     Args:
         folder: The swarm's folder.
-        reward: Takes the environment and a rover's name after each step, and returns that rover's reward.
+        reward: Takes the environment and a rover's name after each step, and returns its reward; by default 0.
         is_done: Takes the environment after each step, and returns whether the episode is over.
         seconds: The virtual time after which an episode is truncated.
         devices: The number of rovers; by default those of the folder's Compose file.
@@ -71,8 +69,8 @@ class SwarmEnv(ParallelEnv[str, Arrays, Arrays], EzPickle):
     def __init__(
         self,
         folder: str | Path,
-        reward: Callable[[SwarmEnv, str], float] = lambda _env, _rover: 0.0,
-        is_done: Callable[[SwarmEnv], object] = lambda _env: False,
+        reward: Callable[[SwarmEnv, str], float] | None = None,
+        is_done: Callable[[SwarmEnv], object] | None = None,
         *,
         seconds: float = 120,
         devices: int | None = None,
@@ -83,11 +81,12 @@ class SwarmEnv(ParallelEnv[str, Arrays, Arrays], EzPickle):
     ) -> None:
         self._folder = SwarmFolder(folder)
         self._folder.agent()
-        self.possible_agents, self.agents = list(self._folder.rovers(devices)), []
+        self.possible_agents = list(self._folder.rovers(devices))
+        self.agents: list[str] = []
         with pretending:
             self._configs = {name: self._folder.config(name) for name in self.possible_agents}
         _check(self._configs[self.possible_agents[0]])
-        if not (isinstance(seconds, Real) and float(seconds) > 0):
+        if not (_rises(0, seconds) and seconds):
             raise ConfigError(f"seconds is {seconds!r}; pass a number above 0")
         self._conditions = _conditions(delay_s, loss, splits, self.possible_agents)
         self._reward, self._is_done, self._seconds = reward, is_done, seconds
@@ -98,7 +97,6 @@ class SwarmEnv(ParallelEnv[str, Arrays, Arrays], EzPickle):
         self.action_spaces = {name: space_of(self._model.info.outputs) for name in self._configs}
         self._seeds = random.Random()  # noqa: S311 - no secret
         self._episode: Episode | None = None
-        self._close_episode: Callable[[], object] = lambda: None
         EzPickle.__init__(
             self, self._folder.path, reward, is_done, seconds=seconds, devices=devices, version=self._model.name,
             delay_s=delay_s, loss=loss, splits=self._conditions.splits,
@@ -131,7 +129,7 @@ class SwarmEnv(ParallelEnv[str, Arrays, Arrays], EzPickle):
         self,
         seed: int | None = None,
         options: dict[str, Any] | None = None,  # noqa: ARG002 - PettingZoo passes it
-    ) -> tuple[dict[str, Arrays], dict[str, dict[str, Any]]]:
+    ) -> tuple[dict[str, dict[str, Any]], dict[str, dict[str, Any]]]:
         """Begin an episode with a new simulator, new agents and empty maps. Return the observations and the infos.
 
         Args:
@@ -150,15 +148,15 @@ class SwarmEnv(ParallelEnv[str, Arrays, Arrays], EzPickle):
         self._episode = episode = Episode(
             self._folder.path, self._configs, self._model.info, self._conditions, seed
         )
-        self._close_episode = weakref.finalize(self, episode.close)
+        atexit.register(episode.close)
         episode.start()
         self.agents = list(self.possible_agents)
         return self._observe()
 
     def step(
-        self, actions: dict[str, Arrays]
+        self, actions: dict[str, dict[str, Any]]
     ) -> tuple[
-        dict[str, Arrays],
+        dict[str, dict[str, Any]],
         dict[str, float],
         dict[str, bool],
         dict[str, bool],
@@ -184,8 +182,9 @@ class SwarmEnv(ParallelEnv[str, Arrays, Arrays], EzPickle):
         self.agents = []  # a crash ends the episode
         episode.advance(outputs)
         with episode.clocks():
-            rewards = {rover: float(self._reward(self, rover)) for rover in rovers}
-            is_done = bool(self._is_done(self))
+            reward = self._reward
+            rewards = {rover: float(reward(self, rover)) if reward else 0.0 for rover in rovers}
+            is_done = bool(self._is_done and self._is_done(self))
         is_truncated = not is_done and episode.time_s >= self._seconds - 1e-3
         self.agents = [] if is_done or is_truncated else rovers
         observations, infos = self._observe()
@@ -194,7 +193,7 @@ class SwarmEnv(ParallelEnv[str, Arrays, Arrays], EzPickle):
 
     def policy(
         self, version: str | int | None = None
-    ) -> Callable[[Mapping[str, Arrays]], dict[str, Arrays]]:
+    ) -> Callable[[Mapping[str, dict[str, Any]]], dict[str, dict[str, Any]]]:
         """Return a version of the folder's model as a function from the rovers' observations to their actions.
 
         A recurrent model keeps a state for each rover, which begins anew with each episode.
@@ -206,7 +205,7 @@ class SwarmEnv(ParallelEnv[str, Arrays, Arrays], EzPickle):
         backends: dict[str, Backend] = {}
         began: dict[str, Episode | None] = {}
 
-        def act(rover: str, observation: Arrays) -> Arrays:
+        def act(rover: str, observation: dict[str, Any]) -> dict[str, Any]:
             if (key := rover if model.streams else "") not in backends:
                 backends[key] = model.load()
             backend, episode = backends[key], self._episode
@@ -222,8 +221,10 @@ class SwarmEnv(ParallelEnv[str, Arrays, Arrays], EzPickle):
 
     def close(self) -> None:
         """End the episode's threads. Idempotent."""
-        self._close_episode()
-        self._episode, self.agents = None, []
+        episode, self._episode, self.agents = self._episode, None, []
+        if episode is not None:
+            atexit.unregister(episode.close)
+            episode.close()
 
     @property
     def _running(self) -> Episode:
@@ -231,7 +232,7 @@ class SwarmEnv(ParallelEnv[str, Arrays, Arrays], EzPickle):
             raise NotStarted("the environment has no episode; call `reset`")
         return self._episode
 
-    def _observe(self) -> tuple[dict[str, Arrays], dict[str, dict[str, Any]]]:
+    def _observe(self) -> tuple[dict[str, dict[str, Any]], dict[str, dict[str, Any]]]:
         episode = self._running
         runs = {rover: episode.last_runs[rover] for rover in self.possible_agents}
         return {rover: dict(run.inputs) for rover, run in runs.items()}, {

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, ExitStack, closing
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -102,11 +102,9 @@ class Episode:
         return virtual_clocks(self._loop)
 
     def close(self) -> None:
-        """End the agents and devices. Idempotent."""
-        if not self._loop.is_closed():
-            with self._resources:
-                self._run(self._stop())
-                self._loop.close()
+        """End the agents and devices."""
+        with self._resources, closing(self._loop):
+            self._run(self._stop())
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
         def run() -> T:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from flockmq_agent.contract.local_topics import STOP_TOPIC
 from flockmq_agent.core.config.own_sensors import sensors_of_model
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from flockmq_agent.core.interfaces.backend import Array
+    from flockmq_agent.core.interfaces.features import Features
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.engine.input_age import InputAge
@@ -74,7 +75,7 @@ class PolicyPart(Part):
         fields = field_inputs.make(local_device.device, settings.options)
         fields.limit_pauses(settings.state_age_max_ms)
         results = ResultTopic(local_device, settings.name, Consumers(config, settings.name))
-        self._publisher = ResultPublisher(results, fields, world)
+        self._publisher = ResultPublisher(results, cast("Features", fields), world)
         self._loop = InferenceLoop[Trigger](
             self,
             self._fill,

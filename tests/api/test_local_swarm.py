@@ -55,12 +55,6 @@ async def test_agent_that_crashes_fails_the_test_at_once(folder):
             await swarm.wait_for("r1", RESULT, timeout=3600)
 
 
-@pytest.mark.virtual_time
-async def test_virtual_time_is_refused(folder):
-    with pytest.raises(ConfigError, match=r"use asyncio\.run"):
-        await LocalSwarm(folder).start()
-
-
 @pytest.mark.slow
 async def test_hardware_is_pretended_until_the_last_swarm_stops(folder, monkeypatch):
     monkeypatch.setenv("FLOCKMQ_PRETEND", "0")

@@ -21,7 +21,7 @@ def test_page_has_everything_that_is_offered():
         if inspect.isclass(each) and issubclass(each, Exception)
     }
     for_tests = {f"testing.{name}" for name in flockmq.testing.__all__}
-    assert listed | errors == offered.keys() | for_tests
+    assert listed | errors == offered.keys() | for_tests | {"training.SwarmEnv"}
 
 
 def test_errors_that_the_page_names_can_be_imported():
@@ -45,6 +45,7 @@ def test_types_in_signatures_can_be_imported():
         "LocalFleet",
         "LocalSwarm",
         "Path",
+        "SwarmEnv",
         *collections.abc.__all__,
     }
     assert sorted(named - elsewhere - set(flockmq.__all__) - vars(builtins).keys()) == []

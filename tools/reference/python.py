@@ -11,7 +11,7 @@ import textwrap
 from operator import attrgetter
 from typing import Any, Final, get_origin
 
-import flockmq
+import flockmq.training
 from tools.reference.source import declarations
 
 __all__ = ["GROUPS", "paragraphs"]
@@ -80,6 +80,7 @@ GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
             "readings",
             "changes",
             "setting",
+            "model_inputs",
             "infer",
             "teach",
             "report",
@@ -98,6 +99,7 @@ GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
             "objects",
             "floor",
         ),
+        "CurrentInputs": (),
         "Heard": (),
         "Seen": (),
         "Observer": (),
@@ -120,9 +122,12 @@ GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
             "heal",
             "agreed",
         ),
-        "testing.LocalSwarm": ("names", "publish_model", "wait_for"),
+        "testing.LocalSwarm": ("names", "simulator", "publish_model", "wait_for"),
         "testing.run": (),
         "testing.until": (),
+    },
+    "Training": {
+        "training.SwarmEnv": ("reset", "step", "policy", "simulator", "hardware", "time_s", "close")
     },
 }
 """The public names by subject, each with its methods for programs. Other methods are for flockmq itself."""

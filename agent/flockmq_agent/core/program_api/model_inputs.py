@@ -9,12 +9,9 @@ if TYPE_CHECKING:
 
 
 class CurrentInputs(NamedTuple):
-    """The inputs of a device's model at one moment.
-
-    Attributes:
-        values: By input, its array.
-        rows: By input with `nearest`, the id of the object in each row, or None for an empty row.
-    """
+    """The inputs of a device's model at one moment."""
 
     values: dict[str, Array]
+    """By input, its numpy array."""
     rows: dict[str, tuple[str | None, ...]]
+    """By input with `nearest`, the id of the object in each row, or None for an empty row."""

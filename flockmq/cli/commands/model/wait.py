@@ -53,7 +53,10 @@ async def wait_for_verdict(
     version = f"version {printable(manifest.version)} of {manifest.name}"
     async with target.connect() as client:
         await client.subscribe(*_topics_of(manifest.site, manifest.name))
-        with suppress(TimeoutError), progress(lambda: (f"waiting until {device} runs it", None)):
+        with (
+            suppress(TimeoutError),
+            target.progress(lambda: (f"waiting until {device} runs it", None)),
+        ):
             async with time_limit(wait_s):
                 async for message in client.messages:
                     rollout.update(message.topic, message.payload)

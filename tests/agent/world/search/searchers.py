@@ -34,10 +34,7 @@ def config(name, size_m=12, camera=CAMERA, floor=(), **keys):
 
 @asynccontextmanager
 async def search_fleet():
-    with (
-        patch("flockmq.testing.local_fleet.VirtualLoop", type("NoLoop", (), {})),
-        patch("flockmq_agent.part_table.has_inference", return_value=False),
-    ):
+    with patch("flockmq_agent.part_table.has_inference", return_value=False):
         async with LocalFleet() as fleet:
             yield fleet
 
