@@ -132,6 +132,7 @@ def test_threads_locks_and_clocks_of_the_hardware_follow_virtual_time(folder):
     assert pose["starts"] == 1, "each rover has modules of its own"
 
 
+@pytest.mark.slow
 def test_rover_stops_when_its_sensor_hangs(folder, capsys):
     append(
         folder / "hardware.py",
@@ -149,6 +150,7 @@ def test_rover_stops_when_its_sensor_hangs(folder, capsys):
         ("raise SystemExit('no motors')", "no motors"),
     ],
 )
+@pytest.mark.slow_cases
 def test_crash_fails_the_test_with_its_cause(folder, line, message):
     append(folder / "hardware.py", line)
     with pytest.raises(FlockmqError, match=message):
@@ -167,6 +169,7 @@ def test_crash_fails_the_test_with_its_cause(folder, line, message):
         ("shared_simulator.py", "def create_simulator(seed): return 1", r"def __init__\(self, name, simulator=None\)"),
     ],
 )  # fmt: skip
+@pytest.mark.slow_cases
 def test_folder_that_needs_real_time_is_told_what_to_change(folder, file, line, message):
     (folder / file).touch()
     append(folder / file, line)
@@ -174,6 +177,7 @@ def test_folder_that_needs_real_time_is_told_what_to_change(folder, file, line, 
         drive(folder)
 
 
+@pytest.mark.slow
 def test_agent_with_its_own_client_is_told_what_to_change(folder):
     show = "git", "show", f"{COMMITS[LAST]}:deploy/swarm/agent.py"
     (folder / "agent.py").write_bytes(subprocess.check_output(show, cwd=ROOT))
@@ -181,6 +185,7 @@ def test_agent_with_its_own_client_is_told_what_to_change(folder):
         drive(folder)
 
 
+@pytest.mark.slow
 def test_thread_that_waits_on_real_time_is_named(folder, monkeypatch):
     monkeypatch.setattr(lockstep, "TURN_S_MAX", lockstep.TURN_S_MAX)  # the hardware lowers it
     monkeypatch.setattr(lockstep, "gate", gate := threading.Lock(), raising=False)
@@ -208,6 +213,7 @@ def test_simulator_is_not_offered_in_real_time(team):
         LocalSwarm(team).simulator  # noqa: B018 - it raises
 
 
+@pytest.mark.slow
 def test_inputs_are_those_that_the_model_gets(team):
     edit(team / "agent.py", 'self.rover.drive(*result.outputs["command"])', "self.rover.stop()")
 

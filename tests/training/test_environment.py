@@ -88,6 +88,7 @@ def test_episode_has_a_step_for_each_pose_and_ends_as_the_user_says(make):
     assert env.simulator.bodies["r1"].command == pytest.approx((0.8, 0)), "the version's range"
 
 
+@pytest.mark.slow
 def test_episode_has_no_socket_or_process_and_leaves_nothing_behind(make):
     own = psutil.Process()
     env, threads, children = make(seconds=0.3), set(threading.enumerate()), own.children()
@@ -153,6 +154,7 @@ Driver.sense = sense
 if __name__"""
 
 
+@pytest.mark.slow
 def test_shared_state_converges_after_a_split_and_expires(make, template):
     edit(template / "agent.py", "if __name__", STATE)
     edit(
@@ -175,6 +177,7 @@ def test_shared_state_converges_after_a_split_and_expires(make, template):
     assert states[-1] == {"samples": 4, "tasks": 2, "drivers": 2, "rock_m": 0}
 
 
+@pytest.mark.slow
 def test_rover_without_a_pose_keeps_its_observation_and_stops(make, template):
     append(
         template / "hardware.py",
@@ -192,6 +195,7 @@ def test_rover_without_a_pose_keeps_its_observation_and_stops(make, template):
     assert [env.hardware[rover]._motion[0] for rover in ("r1", "r2")] == [1, 0]
 
 
+@pytest.mark.slow
 def test_recurrent_version_keeps_a_state_for_each_rover_and_episode(make, template):
     tensor = lambda name: helper.make_tensor_value_info(name, TensorProto.FLOAT, [1, 1])  # noqa: E731 - short
     nodes = [helper.make_node("Add", ["rock_m", "total"], [name]) for name in ("speed", "next")]
@@ -222,6 +226,7 @@ def test_recurrent_version_keeps_a_state_for_each_rover_and_episode(make, templa
         ({"r1": STAND | {"choice": 0.5}}, "whole numbers"),
     ],
 )  # fmt: skip
+@pytest.mark.slow
 def test_wrong_action_is_refused_and_changes_nothing(make, actions, message):
     env = make(devices=1)
     env.reset()
@@ -243,6 +248,7 @@ def test_wrong_option_is_named(make, options):
         make(**options)
 
 
+@pytest.mark.slow
 def test_model_without_inputs_and_crash_are_explained(make, tmp_path):
     folder = shutil.copytree(TEAM, tmp_path / "team")
     edit(folder / "rover.toml", "pose/battery_low", "pose/battery")
@@ -262,8 +268,8 @@ def test_settings_that_do_not_run_in_training_are_refused(make, template):
         make(template)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("section", ["Tests on virtual time", "A training environment"])
+@pytest.mark.slow
 def test_example_of_the_manual_runs(section, monkeypatch):
     monkeypatch.chdir(ROOT)
     exec(blocks("docs/features/training.md", section)[0].text, {})
