@@ -65,7 +65,7 @@ class Steps:
     ) -> None:
         self._step_s, self._senses, self._locate = step_s, senses, locate
         self._outbox, self._reads, self._process = outbox, reads, process
-        self._began_at_s = time.monotonic()
+        self._began_at_s = 0.0
         self._sensed = dict.fromkeys(senses, 0)
         """The number of the step that each method has finished last."""
         self._unheard = set(senses)
@@ -77,6 +77,7 @@ class Steps:
 
     def start(self) -> None:
         """Start the threads."""
+        self._began_at_s = time.monotonic()
         start_thread(self._run_poses)
         for name in self._senses:
             start_thread(self._run_sense, name)

@@ -7,6 +7,7 @@ no virtual time for that. So code that was written for real threads runs unchang
 from __future__ import annotations
 
 import asyncio
+import queue
 import socket
 import sys
 import threading
@@ -31,6 +32,8 @@ TURN_S_MAX = 60.0
 """The real time after which a thread counts as stuck. A large library takes seconds to import on a slow machine."""
 LATE_S: Final = 1e-6
 """Each wait lasts this much longer than asked, as a real one does. Code that waits for a deadline relies on that."""
+KILLS_MAX: Final = 100
+"""How often a thread may catch its end, as a bare `except` in a loop does, before it is left behind."""
 _own: Final = threading.local()
 _start_real_thread: Final = threading.Thread.start
 
@@ -117,6 +120,7 @@ class LockstepThread:
         self._timeout_s: float | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._error: BaseException | None = None
+        self._kills = 0
         self._runs = _Lock()
         self._runs.acquire()
 
@@ -129,6 +133,10 @@ class LockstepThread:
             self._has_paused.release()
             self._may_run.acquire()
         if self.program.is_killed:
+            self._kills += 1
+            if self._kills > KILLS_MAX:
+                self._has_paused.release()
+                self._may_run.acquire()  # for ever
             raise _Killed
 
     def call_in_loop(self, function: Callable[[], T]) -> T:
@@ -248,8 +256,13 @@ class _NewLock:
 @contextmanager
 def lockstep_threads() -> Iterator[None]:
     """Let lockstep threads sleep, wait and start further threads on virtual time. Other threads notice nothing."""
-    real_sleep, real_counter, real_counter_ns = time.sleep, time.perf_counter, time.perf_counter_ns
-    real_connect = socket.socket.connect
+    real_sleep, real_connect = time.sleep, socket.socket.connect
+
+    def clock(owner: Any, name: str, virtual: str = "monotonic") -> AbstractContextManager[object]:
+        real = getattr(owner, name)
+        return patch.object(
+            owner, name, lambda: getattr(time, virtual)() if current_thread() else real()
+        )
 
     def sleep(seconds: float) -> None:
         if (thread := current_thread()) is None or seconds < 0:
@@ -274,12 +287,11 @@ def lockstep_threads() -> Iterator[None]:
         real_connect(own, address)
 
     with (
-        patch.multiple(
-            time,
-            sleep=sleep,
-            perf_counter=lambda: time.monotonic() if current_thread() else real_counter(),
-            perf_counter_ns=lambda: time.monotonic_ns() if current_thread() else real_counter_ns(),
-        ),
+        patch.object(time, "sleep", sleep),
+        clock(time, "perf_counter"),
+        clock(time, "perf_counter_ns", "monotonic_ns"),
+        clock(queue, "time"),  # these two modules have imported the real clock by name
+        clock(threading, "_time"),
         patch.multiple(threading, Lock=_NewLock, _allocate_lock=_NewLock),
         patch.object(threading.Thread, "start", start),
         patch.object(socket.socket, "connect", connect),

@@ -13,6 +13,7 @@ import os
 import re
 import sys
 import tempfile
+import time
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -22,6 +23,7 @@ import rover_control
 from flockmq.cli.apps.swarm.agents import AgentExitedError
 from flockmq.cli.apps.swarm.shared_simulator import NAME, SCRIPT
 from flockmq.testing.lockstep import Program, Scheduler, current_thread
+from flockmq.testing.virtual_time import VirtualLoop, clocks_of
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.short_forms import is_camera
 from rover_control.agent import accepts
@@ -29,7 +31,7 @@ from rover_control.connection import Address, Connection
 from rover_control.runner import Runner, check_agent_class, describe_error, hardware_class
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from flockmq_agent.core.config.device_config import Config
     from rover_control.runner import DeviceConnection
@@ -67,6 +69,9 @@ class VirtualAgents:
     ) -> None:
         self._folder, self._temporary, self._seed, self._show = folder, temporary, seed, show
         self._scheduler = Scheduler()
+        assert isinstance(self._scheduler.loop, VirtualLoop)
+        self._clocks = clocks = clocks_of([self._scheduler.loop])
+        clocks |= {"perf_counter": clocks["monotonic"], "perf_counter_ns": clocks["monotonic_ns"]}
         self._modules = [file.stem for file in folder.glob("*.py") if file.stem != "rover_control"]
         self._may_start = asyncio.Event()
         self.has_simulator = (folder / SCRIPT).is_file()
@@ -87,7 +92,7 @@ class VirtualAgents:
             if not re.search(rb"\bcreate_simulator\b", (self._folder / SCRIPT).read_bytes()):
                 raise ConfigError(_NEEDS_SIMULATOR)  # its import might start a server
             module = importlib.import_module(Path(SCRIPT).stem)
-            self._check_clocks()
+            self._bind_clocks()
             if accepts(getattr(module, "create_simulator", lambda: None), self._seed):
                 self.simulator = module.create_simulator(self._seed)
             if self.simulator is None:
@@ -96,8 +101,16 @@ class VirtualAgents:
 
         await self._run(NAME, "the simulator", create, _refuse)
 
-    async def run_agent(self, rover: str, connect: Callable[[], DeviceConnection]) -> NoReturn:
-        """Run a rover's agent until cancelled. `connect` is called in the agent's thread. Raises as `run_simulator`."""
+    async def run_agent(
+        self,
+        rover: str,
+        connect: Callable[[], DeviceConnection],
+        on_ready: Callable[[], None] = lambda: None,
+    ) -> NoReturn:
+        """Run a rover's agent until cancelled. Raises as `run_simulator`.
+
+        Both functions are called in the agent's thread, `on_ready` just before the agent's steps begin.
+        """
 
         def main() -> None:
             code = compile(file.read_bytes(), file, "exec", dont_inherit=True)
@@ -107,14 +120,16 @@ class VirtualAgents:
         def run(agent: type[rover_control.Agent], **_login: object) -> None:
             check_agent_class(agent)
             hardware = hardware_class()
-            self._check_clocks()
+            self._bind_clocks()
             arguments = (rover,) if self.simulator is None else (rover, self.simulator)
             if self.simulator is not None and not accepts(hardware, *arguments):
                 raise ConfigError(
                     "`Rover` of hardware.py must take the simulator: `def __init__(self, name, simulator=None)`"
                 )
             self.hardware[rover] = hardware(*arguments)
-            Runner(agent, self.hardware[rover], connect).run_unsupervised()
+            runner = Runner(agent, self.hardware[rover], connect)
+            on_ready()
+            runner.run_unsupervised()
 
         file = self._folder / "agent.py"
         await self._may_start.wait()
@@ -127,6 +142,7 @@ class VirtualAgents:
         attributes = [
             (sys, "path", [str(self._folder), *sys.path]),
             (sys, "stdout", _Lines(self._scheduler, partial(self._show, name))),
+            (sys, "argv", [SCRIPT] if name == NAME else ["agent.py", name]),
             (sys, "dont_write_bytecode", True),
             (tempfile, "tempdir", str(temporary)),
             (rover_control, "run", run),
@@ -143,14 +159,22 @@ class VirtualAgents:
             raise ConfigError(f"{what} cannot run on virtual time: {error}") from error
         raise AgentExitedError(f"{what} exited because of {describe_error(error)}") from error
 
-    def _check_clocks(self) -> None:
-        """Raise `ConfigError` if a module that the running program has imported from the folder reads real time."""
+    def _bind_clocks(self) -> None:
+        """Keep the running program's modules on this swarm's time, also for a caller that is on real time.
+
+        Raises:
+            ConfigError: A module reads a clock that cannot be replaced.
+        """
         for name in self._modules:
-            file = self._folder / f"{name}.py"
-            if name in sys.modules and _REAL_CLOCK.search(file.read_bytes()):
+            file, module = self._folder / f"{name}.py", sys.modules.get(name)
+            if (module or name == "agent") and _REAL_CLOCK.search(file.read_bytes()):
                 raise ConfigError(
                     f"{file.name} reads real time from `datetime`; use time.monotonic() or time.time()"
                 )
+            bound = {id(getattr(time, key)): clock for key, clock in self._clocks.items()}
+            bound[id(time)] = _Time(self._clocks)
+            variables = vars(module) if module else {}
+            variables |= {key: bound[id(one)] for key, one in variables.items() if id(one) in bound}
 
 
 def check_sensors(config: Config) -> None:
@@ -205,6 +229,16 @@ class _Surroundings:
             self._directory = present
 
     __enter__ = __exit__ = _swap
+
+
+class _Time:
+    """The module `time`, with other clocks."""
+
+    def __init__(self, clocks: Mapping[str, object]) -> None:
+        vars(self).update(clocks)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(time, name)
 
 
 class _Lines(io.TextIOBase):

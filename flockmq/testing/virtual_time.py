@@ -23,9 +23,9 @@ from flockmq_broker.api.node import WriteThread, background_sync, read_delay
 from flockmq_broker.api.runtime import time_limit
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator
+    from collections.abc import Callable, Coroutine, Iterator, Sequence
 
-__all__ = ["VirtualLoop", "run", "virtual_clocks"]
+__all__ = ["VirtualLoop", "clocks_of", "run", "virtual_clocks"]
 
 T = TypeVar("T")
 
@@ -33,6 +33,8 @@ _BOOTED_NS: Final = 1_000 * 10**9
 """The monotonic clock at the start. It is not 0, which code may use to mean "never"."""
 _WALL_NS: Final = 1_800_000_000 * 10**9
 """The wall clock at the start, in January 2027: the same in each run."""
+_MONOTONIC_CLOCKS: Final = time.CLOCK_MONOTONIC, getattr(time, "CLOCK_BOOTTIME", None)
+_real_ns: Final = time.clock_gettime_ns
 _OWN_PACKAGES: Final = ("flockmq.features.", "flockmq.models.", "flockmq_agent.", "flockmq_broker.")
 
 
@@ -189,32 +191,44 @@ def _refuse_kernel_sync(_: object) -> NoReturn:
     raise OSError
 
 
+def clocks_of(loops: Sequence[VirtualLoop]) -> dict[str, Any]:
+    """Return clocks for the module `time`. They follow the last of some loops, and real time while there is none."""
+
+    def monotonic_ns() -> int:
+        return _BOOTED_NS + loops[-1].passed_ns if loops else _real_ns(time.CLOCK_MONOTONIC)
+
+    def time_ns() -> int:
+        return _WALL_NS + loops[-1].passed_ns if loops else _real_ns(time.CLOCK_REALTIME)
+
+    return {
+        "monotonic_ns": monotonic_ns,
+        "monotonic": lambda: monotonic_ns() / 1e9,
+        "time_ns": time_ns,
+        "time": lambda: time_ns() / 1e9,
+        "clock_gettime_ns": lambda clock: (
+            monotonic_ns() if loops and clock in _MONOTONIC_CLOCKS else _real_ns(clock)
+        ),
+    }
+
+
+_active_loops: Final[list[VirtualLoop]] = []
+_CLOCKS: Final = clocks_of(_active_loops)
+"""The same for all runs, since `from time import monotonic` keeps a clock beyond the run in which it was executed."""
+
+
 @contextmanager
 def virtual_clocks(loop: VirtualLoop) -> Iterator[None]:
     """Patch the clocks of the `time` module to follow a loop's virtual time."""
-    real_ns = time.clock_gettime_ns
-    monotonic_clocks = {time.CLOCK_MONOTONIC, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)}
-
-    def monotonic_ns() -> int:
-        return _BOOTED_NS + loop.passed_ns
-
-    def time_ns() -> int:
-        return _WALL_NS + loop.passed_ns
-
-    # Without kernel sync, disks are synced in threads, which the loop waits for.
-    with (
-        patch.object(background_sync, "KernelSync", _refuse_kernel_sync),
-        patch.object(WriteThread, "run", _write_at_once),
-        patch.object(read_delay, "_newest_data_age_ns", lambda _: 0),  # the kernel counts real time
-        patch.multiple(
-            time,
-            monotonic_ns=monotonic_ns,
-            monotonic=lambda: monotonic_ns() / 1e9,
-            time_ns=time_ns,
-            time=lambda: time_ns() / 1e9,
-            clock_gettime_ns=lambda clock: (
-                monotonic_ns() if clock in monotonic_clocks else real_ns(clock)
-            ),
-        ),
-    ):
-        yield
+    _active_loops.append(loop)
+    try:
+        # Without kernel sync, disks are synced in threads, which the loop waits for.
+        with (
+            patch.object(background_sync, "KernelSync", _refuse_kernel_sync),
+            patch.object(WriteThread, "run", _write_at_once),
+            # The kernel counts real time.
+            patch.object(read_delay, "_newest_data_age_ns", lambda _: 0),
+            patch.multiple(time, **_CLOCKS),
+        ):
+            yield
+    finally:
+        _active_loops.pop()

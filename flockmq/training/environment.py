@@ -206,11 +206,11 @@ class SwarmEnv(ParallelEnv[str, Any, Any], EzPickle):  # type: ignore[misc]  # m
         began: dict[str, Episode | None] = {}
 
         def act(rover: str, observation: dict[str, Any]) -> dict[str, Any]:
-            if (key := rover if model.streams else "") not in backends:
+            if (key := rover if model.info.streams else "") not in backends:
                 backends[key] = model.load()
             backend, episode = backends[key], self._episode
             run = backend.run
-            if model.streams and episode is not None and began.get(rover) is episode:
+            if model.info.streams and episode is not None and began.get(rover) is episode:
                 run = backend.step if rover in episode.runs else backend.peek
             began[rover] = episode
             outputs = run([observation[tensor.name] for tensor in model.info.inputs])

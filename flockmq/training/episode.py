@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
+import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+import numpy as np
 from msgspec.structs import replace
 
 from flockmq.cli.apps.swarm.pretending import pretending
-from flockmq.testing.lockstep import lockstep_threads
+from flockmq.testing.lockstep import LockstepThread, current_thread, lockstep_threads
 from flockmq.testing.repeatable import Seed
 from flockmq.testing.virtual_agents import VirtualAgents
 from flockmq.testing.virtual_time import VirtualLoop, virtual_clocks
@@ -25,7 +28,7 @@ from rover_control.agent import STEP_S_MAX
 from rover_control.steps import WAIT_S
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine, Mapping
+    from collections.abc import Coroutine, Iterator, Mapping
     from pathlib import Path
 
     from flockmq.training.policy_part import Run
@@ -43,6 +46,8 @@ START_S_MAX: Final = 30
 """The virtual time in which every rover's model must get its first inputs. A window of readings may take seconds."""
 GATHER_S: Final = WAIT_S + 0.005
 """How long a step waits for the other rovers' runs after the first one. A slow sensor delays a pose by WAIT_S."""
+_PATCHING: Final = threading.RLock()
+"""Makes the episodes of several threads take turns, since virtual time changes the whole process."""
 
 
 class Episode:
@@ -71,7 +76,12 @@ class Episode:
         self._folder, self._configs, self._model = folder, configs, model
         self._conditions, self._seed = conditions, Seed(seed)
         self._loop, self._began_s = VirtualLoop(seed), 0.0
-        self._resources = ExitStack()
+        self._resources, self._pid = ExitStack(), os.getpid()
+        self._generators = (
+            random.Random(seed).getstate(),  # noqa: S311 - no secret
+            np.random.RandomState(seed % 2**32).get_state(),
+        )
+        self._ready_agents: list[LockstepThread] = []
         self._rovers: dict[str, RoverDevice] = {}
         self._programs: list[asyncio.Task[Any]] = []
         self._changed = asyncio.Event()
@@ -97,24 +107,38 @@ class Episode:
         """End the waiting runs, and run until the next ones. A rover without outputs gets no result."""
         self._run(self._advance(outputs))
 
-    def clocks(self) -> AbstractContextManager[None]:
+    @contextmanager
+    def clocks(self) -> Iterator[None]:
         """Let the module `time` show the episode's time."""
-        return virtual_clocks(self._loop)
+        with _PATCHING, virtual_clocks(self._loop):
+            yield
 
     def close(self) -> None:
-        """End the agents and devices."""
-        with self._resources, closing(self._loop):
-            self._run(self._stop())
+        """End the agents and devices. A forked process leaves that to the one that has their threads."""
+        if os.getpid() == self._pid:
+            with self._resources, closing(self._loop):
+                self._run(self._stop())
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
         def run() -> T:
             with self.clocks(), self._seed.applied(), lockstep_threads(), pretending:
-                return self._loop.run_until_complete(work)
+                self._swap_generators()
+                try:
+                    return self._loop.run_until_complete(work)
+                finally:
+                    self._swap_generators()
 
         if asyncio._get_running_loop() is None:  # noqa: SLF001 - the public function raises
             return run()
         with ThreadPoolExecutor(1) as thread:  # a notebook has an event loop of its own
             return thread.submit(run).result()
+
+    def _swap_generators(self) -> None:
+        """Swap the states of the global random generators with the episode's own."""
+        pythons, numpys = self._generators
+        self._generators = random.getstate(), np.random.get_state()  # noqa: NPY002 - the user's code may use it
+        random.setstate(pythons)
+        np.random.set_state(numpys)  # noqa: NPY002 - as above
 
     async def _start(self) -> None:
         directory = self._resources.enter_context(temporary_folder())
@@ -126,14 +150,18 @@ class Episode:
                 partial(self._send, name),
                 partial(self._on_run, name),
             )
-        receivers = {name: rover.receive for name, rover in self._rovers.items()}
-        self._radio = Radio(receivers, self._conditions, random.Random(self._loop.seed))  # noqa: S311 - no secret
+        self._radio = Radio(self._rovers, self._conditions, random.Random(self._loop.seed))  # noqa: S311 - no secret
         for rover in self._rovers.values():
             await rover.parts.start()
+        self._radio.link_all()
         if self.agents.has_simulator:
             self._programs.append(asyncio.create_task(self.agents.run_simulator()))
         for name, rover in self._rovers.items():
-            self._programs.append(asyncio.create_task(self.agents.run_agent(name, rover.connect)))
+            self._programs.append(
+                asyncio.create_task(
+                    self.agents.run_agent(name, rover.connect, self._wait_for_others)
+                )
+            )
         for program in self._programs:
             program.add_done_callback(lambda _: self._changed.set())
         while waiting := [name for name in self._rovers if name not in self.last_runs]:
@@ -162,12 +190,24 @@ class Episode:
                     program.result()
         for rover in self._rovers.values():
             rover.parts.raise_failure()
+            rover.policy.check_pace()
 
     async def _stop(self) -> None:
         others = asyncio.all_tasks() - {asyncio.current_task()}
         for task in others:
             task.cancel()
         await asyncio.gather(*others, return_exceptions=True)
+
+    def _wait_for_others(self) -> None:
+        """Let all agents begin together, so that their steps coincide, however long their hardware takes to start."""
+        thread = current_thread()
+        assert thread is not None
+        self._ready_agents.append(thread)
+        if len(self._ready_agents) < len(self._rovers):
+            thread.wait()
+        else:
+            for other in self._ready_agents:
+                other.wake()
 
     def _send(self, sender: str, messages: list[Delivered]) -> None:
         self._radio.send(sender, messages)

@@ -46,9 +46,8 @@ class FolderModel:
             raise ConfigError(f"{self.name} takes or gives text, but training needs numbers")
         self.info = ModelInfo(
             "", len(self._file), flattened_info(inputs), flattened_info(outputs), self._kind,
-            inputs=inputs, outputs=outputs, is_single_tensor=backend.plain,
+            inputs=inputs, outputs=outputs, is_single_tensor=backend.plain, state=options.state_of(backend.state),
         )  # fmt: skip
-        self.streams = self.info._replace(state=options.state_of(backend.state)).streams
 
     def load(self) -> Backend:
         """Return a new instance of the model, with a state of its own."""

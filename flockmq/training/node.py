@@ -46,7 +46,7 @@ class StandInNode:
         client_topics: The topics to which the agent subscribes, each with the function that takes a payload.
     """
 
-    has_restored, has_stopped = True, False
+    has_restored, has_stopped, joining = True, False, False
 
     def __init__(
         self, device: str, incarnation: int, send: Callable[[list[Delivered]], None]
@@ -81,12 +81,17 @@ class StandInNode:
         )
         self.clock_state = SimpleNamespace(may_lag=False, is_synchronised=True)
         self.read_back = SimpleNamespace(prefixes=(), merged_prefixes=(), listeners=[], take=list)
+        self.settings = SimpleNamespace(set_fleet_size=_nothing)
+        self.statistics = lambda: SimpleNamespace(mesh=SimpleNamespace(peers=()))
         self.tell_subscribers, self.take_dated_events = _nothing, dict
 
     def subscribe(
         self, callback: Callable[[list[Delivered]], None], *, prefixes: tuple[str, ...]
     ) -> None:
         self._subscribers.append((callback, prefixes))
+
+    def advance_incarnation(self, above: int) -> None:
+        self.incarnation = max(self.incarnation, above + 1)
 
     def clock(self) -> int:
         self._clock = max(self._clock + 1, time.time_ns() // 1_000_000 << LOGICAL_BITS)

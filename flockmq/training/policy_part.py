@@ -9,15 +9,16 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
+from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.local_topics import STOP_TOPIC
 from flockmq_agent.core.config.own_sensors import sensors_of_model
-from flockmq_agent.core.interfaces.backend import InferenceError, flatten_outputs
+from flockmq_agent.core.interfaces.backend import flatten_outputs
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent, PoseEvent, StopEvent, ValuesChangedEvent
 from flockmq_agent.engine.limits import LoopLimits
-from flockmq_agent.engine.results import InferenceResult
+from flockmq_agent.engine.results import InferenceResult, Withheld
 from flockmq_agent.engine.tensors.named_arrays import NamedInputs, arrays_of
 from flockmq_agent.fleet.stop_signal.part import REPEAT_S
 from flockmq_agent.inference.consumers import Consumers
@@ -43,6 +44,9 @@ if TYPE_CHECKING:
 
 M = TypeVar("M")
 
+_NOT_SIMULATED: Final = "link", "model-status", "hourly", "setting", "catch-up"
+"""The roots of paths whose values come from parts that an episode lacks."""
+
 
 class Run(NamedTuple):
     """A run of the model that waits for its outputs."""
@@ -60,6 +64,9 @@ class PolicyPart(Part):
         context: The device.
         model: Has the inputs and outputs.
         on_run: Takes each run.
+
+    Raises:
+        ConfigError: The model has an input that an episode cannot provide.
 
     Attributes:
         problem: Why the last trigger has led to no run.
@@ -99,6 +106,13 @@ class PolicyPart(Part):
             lambda: True, context.parts.emit,
         )  # fmt: skip
         self._awaits_pose = self._follows_poses = bool(pose_topic and fields.floor)
+        self._has_queue = bool(settings.queue or fields.has_step or model.streams)
+        if unknown := [
+            path for path in (*fields.paths, *fields.fleet_paths) if path.kind in _NOT_SIMULATED
+        ]:
+            raise ConfigError(
+                f"training does not simulate {unknown[0]}; use a version without that input"
+            )
         self._filled: FilledInput
         self._stop_reasons: dict[str, str] = {}
         self.problem = self._inputs.misconfigured or (
@@ -121,6 +135,18 @@ class PolicyPart(Part):
         runs["stop signal"] = self._repeat_stop_signal
         return runs if self._follows_poses else runs | {"timer": self._inputs.run}
 
+    def needs_each(self, topic: str) -> bool:
+        """Return whether a device would run the model for each single message on a topic."""
+        return self._has_queue and self._inputs.is_triggered_by(topic)
+
+    def check_pace(self) -> None:
+        """Raise `ConfigError` if a model that needs every reading has missed one."""
+        if self._has_queue and self._loop.counters.superseded:
+            raise ConfigError(
+                "the model must run for each reading or window, but training runs it once for each step of the agent; "
+                "report one reading, or one window's samples, in each step"
+            )
+
     async def infer_filled(self, fill: Callable[[Any], M]) -> tuple[M, InferenceResult]:
         """Run the model for the inference loop; see `LoopClient`."""
         model, into = self._model, NamedInputs(self._model.inputs)
@@ -129,7 +155,7 @@ class PolicyPart(Part):
         inputs = {tensor.name: array.copy() for tensor, array in arrays}
         self._on_run(run := Run(inputs, self._filled.rows, asyncio.Future()))
         if (outputs := await run.outputs) is None:
-            raise InferenceError("the policy has given no action")
+            raise Withheld("the policy has given no action")
         flat = flatten_outputs(list(outputs.values()), model.outputs)
         return filled, InferenceResult(flat, 0, model, None, outputs)
 

@@ -9,15 +9,17 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from functools import partial
 from itertools import permutations
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq.testing.network import LATENCY_S
+from flockmq_broker.api.node import LINK_TIMEOUT_MS
 from flockmq_broker.api.topics import delivery_policy
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from flockmq_broker.api.topics import Delivered
 
@@ -41,26 +43,41 @@ class Conditions(NamedTuple):
     splits: tuple[Split, ...]
 
 
+class Receiver(Protocol):
+    """A rover, as the others' links see it."""
+
+    def receive(self, messages: Sequence[Delivered]) -> None:
+        """Take messages of one other rover."""
+
+    def note_link(self, peer: str, *, is_up: bool) -> None:
+        """Note that the link to another rover has come up, or has timed out."""
+
+
 class Radio:
     """The links between all rovers.
 
     Args:
-        receivers: By rover, the function that takes messages of one other rover.
+        receivers: The rovers by name.
         conditions: Those of every link.
         chance: Decides delays and losses.
     """
 
     def __init__(
         self,
-        receivers: Mapping[str, Callable[[list[Delivered]], None]],
+        receivers: Mapping[str, Receiver],
         conditions: Conditions,
         chance: random.Random,
     ) -> None:
         self._conditions = conditions
         self._links = {
-            (one, other): _Link(receivers[other], conditions, chance)
+            (one, other): _Link(one, receivers[other], conditions, chance)
             for one, other in permutations(receivers, 2)
         }
+
+    def link_all(self) -> None:
+        """Tell the rovers that their links are up."""
+        for link in self._links.values():
+            link.note_state(is_up=True)
 
     def schedule_splits(self) -> None:
         """Begin the splits' clock now."""
@@ -83,12 +100,11 @@ class _Link:
     """One direction between two rovers."""
 
     def __init__(
-        self,
-        receive: Callable[[list[Delivered]], None],
-        conditions: Conditions,
-        chance: random.Random,
+        self, sender: str, receiver: Receiver, conditions: Conditions, chance: random.Random
     ) -> None:
-        self._receive, self._conditions, self._chance = receive, conditions, chance
+        self._receive, self._conditions, self._chance = receiver.receive, conditions, chance
+        self.note_state = partial(receiver.note_link, sender)
+        self._timeout: asyncio.TimerHandle
         self._loop = asyncio.get_running_loop()
         self._cuts = 0
         self._held: dict[str, Delivered] = {}
@@ -98,9 +114,18 @@ class _Link:
 
     def cut(self) -> None:
         self._cuts += 1
+        if self._cuts == 1:
+            self._timeout = self._loop.call_later(
+                LINK_TIMEOUT_MS / 1000, partial(self.note_state, is_up=False)
+            )
 
     def heal(self) -> None:
         self._cuts -= 1
+        if self._cuts:
+            return
+        self._timeout.cancel()
+        if self._timeout.when() <= self._loop.time():
+            self.note_state(is_up=True)
         held, self._held = list(self._held.values()), {}
         if messages := [message for message in held if not _has_expired(message)]:
             self.send(messages)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import secrets
-import time
 from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
@@ -14,37 +12,33 @@ from flockmq.features.hall.lost_objects.part import LostObjectsPart
 from flockmq.testing.lockstep import current_thread
 from flockmq.training.node import StandInNode
 from flockmq.training.policy_part import PolicyPart
-from flockmq_agent.contract.messages import Resources
-from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.context import PartContext
-from flockmq_agent.core.parts.events import ResourcesChangedEvent
+from flockmq_agent.core.parts.events import LinkChangedEvent
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.parts.protocols import CatchesUp, OverridesConfig
 from flockmq_agent.core.parts.supervisor import PartSupervisor
-from flockmq_agent.fleet.network.part import describe_device
-from flockmq_agent.fleet.telemetry.heartbeat import HeartbeatPublisher
-from flockmq_agent.fleet.telemetry.part import HEARTBEAT_S, SLOW_S
-from flockmq_agent.fleet.telemetry.presence import Presence
-from flockmq_agent.operations.counters import FleetCounters
+from flockmq_agent.fleet.network.part import NetworkPart, describe_device
 from flockmq_agent.part_table import add_parts
 from flockmq_agent.world.reducer import World
-from flockmq_broker.api.node import DEVICE_TOPIC, seconds_to_tick
-from flockmq_broker.api.topics import classify, topic_names
+from flockmq_broker.api.node import DEVICE_TOPIC
+from flockmq_broker.api.topics import classify
 from rover_control.report import Message
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from flockmq.training.policy_part import Run
+    from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.engine.results import ModelInfo
     from flockmq_broker.api.topics import Delivered
 
 _STATE_PARTS: Final = (
-    "input warnings", "operations", "counters", "agents", "age readers", "targets", "obstacles", "sets", "tables",
+    "input warnings", "operations", "counters", "periodic", "agents", "age readers", "targets", "obstacles",
+    "sets", "tables",
 )  # fmt: skip
-"""The parts that apply an agent's operations."""
+"""The parts that apply an agent's operations, and say who is alive."""
 _FLOOR_PARTS: Final = "merged values", "floor", "tracker", "search", "sensors"
 """The parts that follow the model on a device. Their order decides in which order they hear of a message."""
 _SAMPLED: Final = "sensor", "inference"
@@ -82,6 +76,7 @@ class RoverDevice:
         if config.keeps_lost_robots:
             parts.add("lost objects", _UnstoredLostObjects(context))
         add_parts(context, [spec for spec in PARTS if spec.name in _FLOOR_PARTS])
+        parts.ends_batch = self.policy.needs_each
         node.subscribe(parts.deliver, prefixes=parts.prefixes)
 
     def receive(self, messages: Sequence[Delivered]) -> None:
@@ -93,17 +88,20 @@ class RoverDevice:
         ]:
             self._node.take_from_radio(wanted)
 
+    def note_link(self, peer: str, *, is_up: bool) -> None:
+        """Note that the link to another rover has come up, or has timed out."""
+        self.parts.emit(LinkChangedEvent(peer, is_up))
+
     def connect(self) -> _AgentConnection:
         """Connect the rover's agent. Call this in the agent's thread."""
         return _AgentConnection(self._node)
 
 
-class _Membership(Part, CatchesUp, OverridesConfig):
-    """Stands in for the parts that keep a device in its fleet. It has always caught up, and has no settings."""
+class _Membership(NetworkPart, CatchesUp, OverridesConfig):
+    """Stands in for the parts that join a fleet. The device has no identity and no settings, and has caught up."""
 
     def __init__(self, context: PartContext) -> None:
-        self._context, self._local_device = context, context.local_device
-        self._ids = {"site": context.config.site, "device": context.config.device}
+        self._context, self.credentials = context, None
 
     def has_fleet(self) -> bool:
         return True
@@ -118,40 +116,17 @@ class _Membership(Part, CatchesUp, OverridesConfig):
         pass
 
     def listens(self) -> Listeners:
-        return {ResourcesChangedEvent: self._publish_resources}
+        return {}
 
     async def start(self) -> None:
-        device, node = self._local_device, self._context.node
-        device.publish_local(DEVICE_TOPIC, describe_device(self._context.config))
-        presence = Presence(
-            device.device, lambda: node.incarnation, lambda _: None, lambda: "", is_robot=True
-        )
-        status = presence.own_status("up", device.now_ms())
-        device.publish(topic_names.status_topic(**self._ids), status)
+        about = describe_device(self._context.config)
+        self._context.local_device.publish_local(DEVICE_TOPIC, about)
 
     def runs(self) -> PartTasks:
-        return {"periodic messages": self._run}
+        return {}
 
-    async def _run(self) -> None:
-        world, seconds = self._context.world, 0
-        heartbeat = HeartbeatPublisher(self._local_device, world)
-        while True:
-            world.expire_until(time.monotonic_ns())
-            heartbeat.on_second(uptime_s=seconds, links=len(world.liveness.peers.frozen()))
-            self._context.parts.require(FleetCounters).publish()
-            if not seconds % SLOW_S:
-                self._publish_resources()
-            await asyncio.sleep(seconds_to_tick(HEARTBEAT_S, time.monotonic_ns()))
-            seconds += 1
-
-    def _publish_resources(self, *_: object) -> None:
-        device = self._local_device
-        idle = Resources(
-            cpu_percent=0, rss_mb=0, loop_lag_ms=0, temperature_c=None, at_ms=device.now_ms()
-        )
-        device.publish(
-            topic_names.resources_topic(**self._ids), self._context.parts.resources(idle)
-        )
+    def resources(self, resources: Resources) -> Resources:
+        return resources
 
 
 class _UnstoredLostObjects(LostObjectsPart):

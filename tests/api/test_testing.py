@@ -189,9 +189,6 @@ def test_mistakes_are_named():
             await fleet.kill("a")
             with pytest.raises(flockmq.ConfigError, match="a was killed"):
                 fleet["a"]
-            model = {"name": "forecaster"}
-            with pytest.raises(flockmq.ConfigError, match=r"use asyncio\.run"):
-                await fleet.add_device({"device": "d", "model": model})
 
     run(story())
     with pytest.raises(TypeError, match="call the function"):

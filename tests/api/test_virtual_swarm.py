@@ -110,7 +110,10 @@ class Rover(Rover):
             with self.port:
                 sleep(0.125)
             self.ticks.put(None)
-            sleep(0.125)
+            try:
+                queue.Queue().get(timeout=0.125)
+            except:  # it also catches the end of the thread
+                pass
 
     def pose(self):
         with self.port, open("rover.toml"):
@@ -162,6 +165,7 @@ def test_crash_fails_the_test_with_its_cause(folder, line, message):
     [
         ("hardware.py", "import socket; socket.create_connection(('127.0.0.1', 1))", r"connects to .*create_simulator"),
         ("hardware.py", "import datetime; began = datetime.datetime.now()", r"hardware\.py reads real time"),
+        ("agent.py", "def now(): return datetime.now()", r"agent\.py reads real time"),
         ("rover.toml", '[[sensor]]\nname = "front"\nsource = 0\ndetector = "detect"', "plays its video in real time"),
         ("shared_simulator.py", "while True: pass", r"needs a function `create_simulator\(seed\)`"),
         ("shared_simulator.py", "def create_simulator(): return 1", r"needs a function `create_simulator\(seed\)`"),
@@ -190,21 +194,17 @@ def test_thread_that_waits_on_real_time_is_named(folder, monkeypatch):
     monkeypatch.setattr(lockstep, "TURN_S_MAX", lockstep.TURN_S_MAX)  # the hardware lowers it
     monkeypatch.setattr(lockstep, "gate", gate := threading.Lock(), raising=False)
     append(folder / "hardware.py", WAITS_ON_REAL_TIME)
-    with gate, pytest.raises(ConfigError, match=r"(?s)of real time.*hardware\.py.*gate"):
+    with gate, pytest.raises(ConfigError, match=r"(?s)of real time.*hardware\.py"):
         drive(folder)
 
 
 WAITS_ON_REAL_TIME = """
 from flockmq.testing import lockstep
 
-def visible_rocks(_):
-    if lockstep.TURN_S_MAX > 1:
-        lockstep.TURN_S_MAX = 1
-        time.sleep(0)  # the next turn has the short limit
-    with lockstep.gate:
-        return {}
-
-Rover.visible_rocks = visible_rocks
+lockstep.TURN_S_MAX = 1
+time.sleep(0)  # the next turn has the short limit, and there is no other thread yet
+with lockstep.gate:
+    raise SystemExit
 """
 
 

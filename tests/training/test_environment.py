@@ -4,10 +4,11 @@ import asyncio
 import math
 import multiprocessing
 import pickle
+import random
 import shutil
 import threading
 import time
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing
 
 import numpy as np
@@ -18,6 +19,7 @@ from pettingzoo.test import parallel_api_test, parallel_seed_test
 
 from flockmq import ConfigError, FlockmqError
 from flockmq.cli.apps.swarm.template import create_swarm
+from flockmq.testing import LocalSwarm, run, until
 from flockmq.training import SwarmEnv
 from tests.project.docs.pages import append, blocks, edit
 from tests.support.paths import ROOT
@@ -273,3 +275,75 @@ def test_settings_that_do_not_run_in_training_are_refused(make, template):
 def test_example_of_the_manual_runs(section, monkeypatch):
     monkeypatch.chdir(ROOT)
     exec(blocks("docs/features/training.md", section)[0].text, {})
+
+
+UNRULY = """
+import random, sys, numpy
+from time import monotonic
+
+class Rover(Rover):
+    def __init__(self, name):
+        super().__init__(name)
+        time.sleep(0.04 * int(sys.argv[1][1:]))
+        self.draws = random.random(), numpy.random.rand()
+    def clocks(self): return time.monotonic(), monotonic(), time.perf_counter()
+"""
+
+
+@pytest.mark.slow
+def test_hardware_keeps_the_episodes_time_seed_and_pace(make, template):
+    append(template / "hardware.py", UNRULY)
+    env, draws, own_state = make(template), [], random.getstate()
+    for seed in 1, 1, 2:
+        env.reset(seed=seed)
+        before = env.hardware["r1"].clocks()
+        assert all(info["is_new"] for info in env.step({})[-1].values())
+        assert np.subtract(env.hardware["r1"].clocks(), before) == pytest.approx(
+            [0.5] * 3, abs=0.01
+        )
+        draws.append(env.hardware["r1"].draws)
+    assert draws[0] == draws[1] and not set(draws[0]) & set(draws[2])
+    assert random.getstate() == own_state
+
+
+@pytest.mark.slow
+def test_environments_in_two_threads_take_turns(make):
+    before, envs = (time.time, threading.Lock), [make(seconds=1) for _ in range(2)]
+    with ThreadPoolExecutor(2) as pool:
+        one, other = pool.map(episode_of, envs)
+    assert one == other and (time.time, threading.Lock) == before
+
+
+@pytest.mark.slow
+def test_split_is_noticed_as_soon_as_on_devices(make, template):
+    async def on_devices():
+        async with LocalSwarm(template) as swarm:
+            await asyncio.sleep(10)
+            swarm.cut("r2")
+            began_s, device = time.monotonic(), swarm.device("r1")
+            await until(lambda: device.model_inputs().values["drivers"] == 1)
+            return time.monotonic() - began_s
+
+    env = make(template, splits=[(10, 20, ["r2"])])
+    env.reset(seed=1)
+    while env.step({})[0]["r1"]["drivers"] == 2 or env.time_s < 10:
+        pass
+    assert env.time_s - 10 == pytest.approx(run(on_devices()), abs=1)
+    while env.step({})[0]["r1"]["drivers"] == 1:
+        assert env.time_s < 22
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        ('"count(link/+/+/rtt_ms)"', r"does not simulate count\(link/"),
+        ('{ samples = 1, of = "local/mic/pcm" }', "must run for each reading or window"),
+    ],
+)
+def test_input_that_would_differ_from_a_devices_is_refused(make, template, source, message):
+    edit(template / "rover.toml", '"floor/map/nearest.rock.distance_m"', source)
+    sense = 'Driver.sense = lambda _, report: report.publish("local/mic", {"pcm": [1, 2, 3]})'
+    edit(template / "agent.py", "if __name__", f"{sense}\nif __name__")
+    with pytest.raises(ConfigError, match=message):
+        play(make(template, seconds=3))

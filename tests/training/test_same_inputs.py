@@ -3,14 +3,13 @@
 import asyncio
 import json
 import shutil
-import time
 
 import numpy as np
 import pytest
 
 from flockmq.testing import LocalSwarm, run
 from flockmq.training import SwarmEnv
-from tests.project.docs.pages import append
+from tests.project.docs.pages import append, edit
 from tests.support.paths import ROOT
 
 ROVERS, STEPS = 3, 120
@@ -36,14 +35,21 @@ class Rover:
     def __init__(self, name):
         with open("drive.json") as file:
             self._poses, self._frames = json.load(file)[name]
+        self._phase_s = 0.007 * int(name[1:]) - 0.007  # which of two writes at one instant wins is arbitrary
         time.sleep(START_S - time.monotonic())
     def _step(self): return round((time.monotonic() - START_S) * 10) - 1
-    def pose(self): return self._poses[self._step()]
-    def detections(self): return self._frames[self._step()]
-    def pick(self): return time.sleep(2) or True
+    def pose(self): return self._poses[self._step()] | {"id": self._step()}
+    def detections(self): return time.sleep(self._phase_s) or self._frames[self._step()]
+    def pick(self): return time.sleep(START_S + self._step() / 10 + 2.15 - time.monotonic()) or True
     def drive(self, speed, turn): pass
     def stop(self): pass
 """
+ONLY_POSES = """
+act = Driver.act
+Driver.act = lambda own, result, report: "id" in result.message and act(own, result, report)
+
+if __name__"""
+"""A device also runs its model between its first poses, until it knows their period. The drive ignores those runs."""
 
 
 def episode(folder, steps):
@@ -65,17 +71,17 @@ async def on_devices(folder):
     """Return what each device says that its model was given at each step."""
 
     async def follow(rover):
-        device, seen = swarm.device(rover), {}
+        device, seen = swarm.device(rover), []
         async with (
             device.messages("local/flockmq/inputs") as inputs,
             device.messages(f"flock/v1/+/inference/{rover}/drive") as results,
         ):
             while len(seen) < STEPS:
-                if tables := (await anext(inputs)).json().get("inputs"):
-                    values = {name: table["rows"] for name, table in tables.items()}
-                    rows = (await anext(results)).json()["rows"]
-                    seen.setdefault(round(time.monotonic() * 10), (values, rows))
-        return list(seen.values())
+                if "problem" not in (shown := (await anext(inputs)).json()):
+                    result = (await anext(results)).json()
+                    values = {name: table["rows"] for name, table in shown["inputs"].items()}
+                    seen += [(values, result["rows"])] * ("id" in result)
+        return seen
 
     async with LocalSwarm(folder, devices=ROVERS) as swarm:
         await swarm.publish_model(1)
@@ -100,6 +106,7 @@ def test_environment_gives_the_rows_and_values_of_whole_devices(tmp_path):
     (folder / "drive.json").write_text(json.dumps(drive))
     (folder / "hardware.py").write_text(PLAYER)
     (folder / "shared_simulator.py").unlink()
+    edit(folder / "agent.py", "if __name__", ONLY_POSES)
 
     trained, _ = episode(folder, STEPS)
     real = run(on_devices(folder))
@@ -111,8 +118,14 @@ def test_environment_gives_the_rows_and_values_of_whole_devices(tmp_path):
             "the rover has claimed a piece"
         )
         assert numbered(rows) == numbered(real_rows)
-        for step, real_step in zip(inputs, real_inputs, strict=True):
-            for name, values in step.items():
-                # The mesh takes a neighbour's pose for a few milliseconds older than it is.
-                within = 0.01 if name == "rovers" else 1e-4
-                assert values.ravel() == pytest.approx(np.ravel(real_step[name]), abs=within), name
+        for name in inputs[0]:
+            errors = [
+                np.abs(np.ravel(step[name]) - np.ravel(real_step[name])).max()
+                for step, real_step in zip(inputs, real_inputs, strict=True)
+            ]
+            if name == "rovers":
+                # The mesh takes a pose for a few milliseconds older than it is. A row has the nearer of a neighbour's
+                # reported and predicted place, so that can tip the choice.
+                assert np.percentile(errors, 95) < 0.01 and max(errors) < 0.1
+            else:
+                assert max(errors) < 1e-4, name
