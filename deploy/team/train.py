@@ -19,6 +19,7 @@ from tqdm import tqdm, trange
 from flockmq.training import SwarmEnv
 
 FOLDER = Path(__file__).parent
+INPUTS = "litter", "places", "rovers", "solids", "pose"
 NETWORKS = [{}, {}, {"delay_s": (0.02, 0.2), "loss": 0.1}, {"splits": [(10, 30, ["r1", "r2"])]}]
 VARIANTS = 12  # of each recorded observation
 STEPS, BATCH, LEARNING_RATE = 6000, 256, 0.01
@@ -86,11 +87,9 @@ def vary(seen: dict, random: np.random.Generator) -> dict:
             rows[..., :2] = rows[..., :2] @ turn * nearer + random.normal(0, 0.05, (count, 3, 2))
             rows *= rows[..., -1:] * (random.random((count, 3, 1)) > 0.2)  # some rows go missing
     varied["rovers"][..., 2:4] = varied["rovers"][..., 2:4] @ turn
-    is_low = random.random(count) < 0.1  # these rovers are on their way to the dock
-    varied["pose"][is_low, :2] += (DOCK - varied["pose"][is_low, :2]) * random.random(
-        (sum(is_low), 1)
-    )
-    varied["pose"][is_low, 3] = 1
+    pose, is_low = varied["pose"], random.random(count) < 0.1  # on the way to the dock
+    pose[is_low, :2] += (DOCK - pose[is_low, :2]) * random.random((sum(is_low), 1))
+    pose[is_low, 3] = 1
     return varied
 
 
@@ -126,18 +125,19 @@ class Driver(nn.Module):
 
     def logits(self, inputs: dict, choice: Tensor | None = None) -> tuple[Tensor, ...]:
         """Return the logits of the goals, speeds, turn rates and gripper flags. Training passes the right choice."""
-        litter, places, rovers, solids = (
-            inputs[name] for name in ("litter", "places", "rovers", "solids")
-        )
-        east, north, heading, is_low = inputs["pose"][:, None].unbind(-1)
+        litter, places, rovers, solids, pose = (inputs[name] for name in INPUTS)
+        # A low battery adds the dock as a seventh goal.
+        east, north, heading, is_low = pose[:, None].unbind(-1)
         east, north, cos, sin = DOCK[0] - east, DOCK[1] - north, heading.cos(), heading.sin()
         dock = torch.stack([east * cos + north * sin, north * cos - east * sin, is_low, is_low], -1)
         rows = torch.cat([litter, places, dock * is_low[..., None]], 1)
+        # Each goal is seen from the rover and from its gripper, and says which table it is from.
         tables = torch.eye(3)[[0, 0, 0, 1, 1, 1, 2]].expand(len(rows), -1, -1)
         goals = torch.cat([polar(rows), polar(rows, GRIPPER_M), rows[..., 2:], tables], -1)
         scores = self.score(goals)[..., 0]
         choice = scores.argmax(1, keepdim=True) if choice is None else choice
         goal = goals.take_along_dim(choice[..., None], 1)
+        # A solid is like a rover without speed. Pooling makes the obstacles' order irrelevant.
         rows = torch.cat([rovers, solids[..., [0, 1, 2, 2, 2]] * torch.tensor([1, 1, 0, 0, 1])], 1)
         is_rover = torch.tensor([[1.0]] * 3 + [[0.0]] * 3).expand(len(rows), -1, -1)
         obstacles = torch.cat([polar(rows), rows[..., 2:4], is_rover, goal.expand(-1, 6, -1)], -1)
@@ -161,13 +161,12 @@ def train(examples: dict) -> Driver:
         rows = torch.randint(len(examples["pose"]), (BATCH,))
         batch = {name: values[rows] for name, values in examples.items()}
         scores, speeds, turns, flags = driver.logits(batch, batch["choice"])
+        right_flags = torch.cat([batch["arrived"], batch["in_reach"]], 1)
         loss = (
             cross_entropy(scores, batch["choice"][:, 0])
             + cross_entropy(speeds, (batch["command"][:, :1] - SPEEDS).abs().argmin(1))
             + cross_entropy(turns, (batch["command"][:, 1:] - TURNS).abs().argmin(1))
-            + binary_cross_entropy_with_logits(
-                flags, torch.cat([batch["arrived"], batch["in_reach"]], 1)
-            )
+            + binary_cross_entropy_with_logits(flags, right_flags)
         )
         optimiser.zero_grad()
         loss.backward()
@@ -177,17 +176,16 @@ def train(examples: dict) -> Driver:
 
 
 def save(driver: Driver, examples: dict) -> None:
-    """Write version 2 with its options and its test cases. The running swarm looks for the model, so it comes last."""
+    """Write version 2 with its options and its test cases. A running swarm looks for the model, so that comes last."""
     logging.getLogger("torch.onnx").setLevel(logging.ERROR)  # it lists packages that are not needed
     warnings.simplefilter("ignore", FutureWarning)
     (FOLDER / "drive-2.toml").write_text(OPTIONS)
     (FOLDER / "cases-2.toml").write_text((FOLDER / "cases.toml").read_text() + CASES)
-    inputs = {name: examples[name][:1] for name in ("litter", "places", "rovers", "solids", "pose")}
     torch.onnx.export(
         driver,
         f=FOLDER / "drive-2.onnx",
-        kwargs={"inputs": inputs},
-        input_names=list(inputs),
+        kwargs={"inputs": {name: examples[name][:1] for name in INPUTS}},
+        input_names=INPUTS,
         output_names=["command", "choice", "arrived", "in_reach"],
         external_data=False,  # devices get only this file, so it must hold the weights
         verbose=False,
@@ -195,11 +193,11 @@ def save(driver: Driver, examples: dict) -> None:
     print("saved drive-2.onnx, drive-2.toml and cases-2.toml")
 
 
-def score(version: int, seed: int) -> tuple[float, int]:
-    """Return a version's pieces a minute and its bumps in one episode."""
+def score(version: int, seed: int) -> tuple[int, int]:
+    """Return how many pieces a version collects in one episode, and how often it bumps."""
     env = SwarmEnv(FOLDER, version=version, seconds=TEST_S)
     play(env, version, seed)
-    return len(env.simulator.picks_s) * 60 / TEST_S, env.simulator.bumps
+    return len(env.simulator.picks_s), env.simulator.bumps
 
 
 def main() -> None:
@@ -212,10 +210,9 @@ def main() -> None:
         if is_comparing:
             for version in 2, 1:
                 scores = pool.map(partial(score, version), TEST_SEEDS)
-                pieces, bumps = np.transpose([*tqdm(scores, "driving", len(TEST_SEEDS))])
-                print(
-                    f"version {version}: {pieces.mean():.1f} pieces a minute, {bumps.sum():.0f} bumps"
-                )
+                pieces, bumps = np.sum([*tqdm(scores, "driving", len(TEST_SEEDS))], 0)
+                rate = pieces / (len(TEST_SEEDS) * TEST_S / 60)
+                print(f"version {version}: {rate:.1f} pieces a minute, {bumps} bumps")
         else:
             episodes = pool.map(collect, range(len(NETWORKS)), NETWORKS)
             arrays = join([*tqdm(episodes, "collecting", len(NETWORKS))])

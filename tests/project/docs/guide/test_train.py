@@ -11,7 +11,7 @@ from tests.project.docs.guide.test_team import my_team  # noqa: F401 - a fixture
 from tests.project.docs.pages import blocks, commands, section
 
 PAGE = "docs/guide/train.md"
-SCORE = re.compile(r"version (\d): (\S+) pieces a minute, \S+ bumps")
+SCORE = re.compile(r"version (\d): ([\d.]+) pieces a minute, \d+ bumps")
 
 needs_pytorch = pytest.mark.skipif(not TORCH_PYTHON, reason="needs tools/check_pytorch.sh")
 
