@@ -45,7 +45,7 @@ def test_tables_are_valid(tmp_path):
             path.write_text(f'device = "gate"\nswarm = "."\n{text}')
             load(path)
         # Other tests of this folder run the inputs, and the options of a version.
-        elif "inputs" not in text and not text.startswith("# drive-1.toml"):
+        elif "inputs" not in text and not text.startswith(("# drive-1.toml", "# drive-2.toml")):
             path.write_text(text if "device = " in text else f'device = "gate"\n{text}')
             load(path)
 

@@ -1,42 +1,20 @@
 """Follows docs/guide/steer.md and docs/features/own-pilot.md on this machine."""
 
-import os
 import re
 import shlex
 import shutil
-import subprocess
-import sys
-from pathlib import Path
 
 import numpy as np
 import pytest
 
 from tests.cli.apps.swarm.live import own_swarm
 from tests.project.docs.guide.car_folder import PAGE, fit_linear_pilot, make_cars, save_pilot
+from tests.project.docs.guide.terminal import TORCH_PYTHON, printed_line, shell
 from tests.project.docs.pages import blocks, commands, edit, section
 from tests.support.paths import ROOT
 from tests.support.program import flockmq
 
 OWN_PILOT = "docs/features/own-pilot.md"
-TORCH_PYTHON = os.environ.get("TORCH_PYTHON", "")
-"""A Python with PyTorch, which tools/check_pytorch.sh provides."""
-
-
-def shell(script, folder):
-    """Run commands of the page, without installing anything, and return their output."""
-    environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    done = subprocess.run(
-        ["bash", "-ec", "pip() { :; }\n" + script],
-        cwd=folder, env=environment, capture_output=True, text=True, check=False,
-    )  # fmt: skip
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
-
-
-def printed_line(output, words):
-    """Return the arguments of the last command with these words that `swarm run` has printed."""
-    *_, line = (line for line in output.splitlines() if words in line and "--identity" in line)
-    return shlex.split(line)[1:]
 
 
 def assert_quoted(heading, output, *texts):

@@ -1,14 +1,11 @@
 """docs/guide/team.md is followed as written, and its result is the team in deploy/team."""
 
 import json
-import os
 import re
 import runpy
 import shlex
 import shutil
 import subprocess
-import sys
-from pathlib import Path
 
 import onnx
 import pytest
@@ -16,36 +13,15 @@ import pytest
 from flockmq.testing import LocalSwarm
 from flockmq_broker.api.errors import FlockmqError
 from tests.cli.apps.swarm.live import own_swarm
-from tests.project.docs.pages import blocks, commands
-from tests.support.paths import ROOT
+from tests.project.docs.guide.team_folder import AGENT, FOLDER, PAGE, SETTINGS, make_team
+from tests.project.docs.guide.terminal import shell
+from tests.project.docs.pages import commands
 from tests.support.waiting import DEADLINE_S
-
-FOLDER = ROOT / "deploy" / "team"
-PAGE = "docs/guide/team.md"
-(SETTINGS,) = (each.text for each in blocks(PAGE, "Describe the yard"))
-(AGENT,) = (each.text for each in blocks(PAGE, "Claim a target"))
-
-
-def shell(line, folder):
-    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    return subprocess.run(
-        ["sh", "-c", line], cwd=folder, env=os.environ | {"PATH": path}, capture_output=True, text=True, check=False
-    )  # fmt: skip
 
 
 @pytest.fixture
 def my_team(tmp_path):
-    """The folder that the page builds."""
-    (tmp_path / "deploy").symlink_to(FOLDER.parent)
-    for line in commands(PAGE, "Start from the template"):
-        if not line.startswith("pip "):
-            result = shell(line, tmp_path)
-            assert result.returncode == 0, result.stderr
-    folder = tmp_path / "my-team"
-    settings, agent = folder / "rover.toml", folder / "agent.py"
-    settings.write_text(settings.read_text().partition("[floor]")[0] + SETTINGS)
-    agent.write_text(AGENT)
-    return folder
+    return make_team(tmp_path)
 
 
 def test_page_quotes_the_finished_folder():
@@ -63,8 +39,7 @@ def test_model_is_the_one_that_its_script_makes():
 @pytest.mark.timeout(900)
 def test_team_of_the_page_survives_a_killed_rover_and_a_split(my_team):
     (line,) = commands(PAGE, "Test it")
-    printed = shell(line, my_team.parent).stdout
-    assert "1 passed" in printed, printed
+    assert "1 passed" in shell(line, my_team.parent)
 
 
 @pytest.mark.long

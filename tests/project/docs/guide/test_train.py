@@ -6,8 +6,8 @@ import shlex
 import pytest
 
 from tests.cli.apps.swarm.live import own_swarm
-from tests.project.docs.guide.test_steer import TORCH_PYTHON, printed_line, shell
-from tests.project.docs.guide.test_team import my_team  # noqa: F401 - a fixture
+from tests.project.docs.guide.team_folder import make_team
+from tests.project.docs.guide.terminal import TORCH_PYTHON, printed_line, shell
 from tests.project.docs.pages import blocks, commands, section
 
 PAGE = "docs/guide/train.md"
@@ -17,8 +17,9 @@ needs_pytorch = pytest.mark.skipif(not TORCH_PYTHON, reason="needs tools/check_p
 
 
 @pytest.fixture
-def folder(my_team):  # noqa: F811 - the fixture
+def folder(tmp_path):
     """The team's folder with the files of the page."""
+    my_team = make_team(tmp_path)
     shell(blocks(PAGE)[0].text, my_team.parent)
     for block in blocks(PAGE):
         if name := re.match(r"# (\w+\.py)\n", block.text):
@@ -45,7 +46,8 @@ def assert_quoted(heading, output, *texts):
 def test_model_from_pytorch_matches_its_teacher_and_is_rolled_out(folder):
     saved = "saved drive-2.onnx, drive-2.toml and cases-2.toml"
     assert_quoted("Train version 2", follow("Train version 2", folder), saved)
-    assert (folder / "drive-2.toml").read_text() == blocks(PAGE, "Limit the outputs")[0].text
+    options = blocks(PAGE, "Limit the outputs")[0].text
+    assert f"# drive-2.toml\n{(folder / 'drive-2.toml').read_text()}" == options
     assert (folder / "cases.toml").read_text() in (folder / "cases-2.toml").read_text()
 
     compared = follow("Compare the versions", folder)
