@@ -13,12 +13,11 @@ from flockmq.cli.apps.demo.fleet.operated_fleet import run_flockmq
 from flockmq.cli.apps.demo.ports import HOST
 from flockmq.cli.apps.demo.process import write_line
 from flockmq.cli.apps.swarm.agents import AgentExitedError, AgentProcess, run_simulator
-from flockmq.cli.apps.swarm.folder import SwarmFolder
+from flockmq.cli.apps.swarm.folder import SwarmFolder, control_warning
 from flockmq.cli.apps.swarm.pretending import pretending
 from flockmq.cli.apps.swarm.shared_simulator import SCRIPT, SharedSimulator
 from flockmq.testing.local_fleet import LocalFleet
 from flockmq.testing.lockstep import lockstep_threads
-from flockmq.testing.virtual_agents import VirtualAgents, check_sensors, connect_to_port
 from flockmq.testing.virtual_publishing import publish_in_process
 from flockmq.testing.virtual_time import VirtualLoop
 from flockmq.testing.waiting import DEADLINE_S, until
@@ -35,6 +34,7 @@ if TYPE_CHECKING:
 
     from flockmq.cli.apps.swarm.models import Version
     from flockmq.device import Device
+    from flockmq.testing.virtual_agents import VirtualAgents
 
 __all__ = ["LocalSwarm"]
 
@@ -98,6 +98,10 @@ class LocalSwarm(LocalFleet):
             return
         loop = asyncio.get_running_loop()
         if isinstance(loop, VirtualLoop):
+            if warning := control_warning(self._swarm.path):
+                raise ConfigError(f"virtual time needs the supplied rover_control, but {warning}")
+            from flockmq.testing.virtual_agents import VirtualAgents, check_sensors  # noqa: PLC0415 - a folder's own rover_control.py may hide the package
+
             check_sensors(self._configs[self.names[0]])
             loop.patches.enter_context(lockstep_threads())
             directory = self._environment.enter_context(temporary_folder())
@@ -229,7 +233,7 @@ class LocalSwarm(LocalFleet):
 
     async def _run_agent(self, rover: str, device: Device) -> None:
         if self._virtual is not None:
-            await self._virtual.run_agent(rover, partial(connect_to_port, rover, device.port))
+            await self._virtual.run_agent_at(rover, device.port)
         directory = self._state(rover).parent
         process = AgentProcess(
             self._agent, rover, device.port, directory, _show, self._simulator.environment

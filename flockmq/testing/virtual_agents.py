@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from rover_control.runner import DeviceConnection
 
-__all__ = ["VirtualAgents", "check_sensors", "connect_to_port"]
+__all__ = ["VirtualAgents", "check_sensors"]
 
 _REAL_CLOCK: Final = re.compile(rb"^[^#\n]*\bdatetime\.(utc)?now\(", re.MULTILINE)
 """Finds the one common way to read a clock that cannot be replaced."""
@@ -135,6 +135,10 @@ class VirtualAgents:
         await self._may_start.wait()
         await self._run(rover, f"the agent of {rover}", main, run)
 
+    async def run_agent_at(self, rover: str, port: int) -> NoReturn:
+        """Run a rover's agent as a client of a device in this process."""
+        await self.run_agent(rover, partial(_connect_to_port, rover, port))
+
     async def _run(
         self, name: str, what: str, main: Callable[[], None], run: Callable[..., None]
     ) -> NoReturn:
@@ -186,8 +190,7 @@ def check_sensors(config: Config) -> None:
         )
 
 
-def connect_to_port(rover: str, port: int) -> Connection:
-    """Connect an agent to a device in this process. Call this in the agent's thread."""
+def _connect_to_port(rover: str, port: int) -> Connection:
     thread = current_thread()
     assert thread is not None
     return thread.call_in_loop(partial(_LockstepConnection, Address(rover, str(port))))

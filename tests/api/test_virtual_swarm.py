@@ -166,6 +166,7 @@ def test_crash_fails_the_test_with_its_cause(folder, line, message):
         ("hardware.py", "import socket; socket.create_connection(('127.0.0.1', 1))", r"connects to .*create_simulator"),
         ("hardware.py", "import datetime; began = datetime.datetime.now()", r"hardware\.py reads real time"),
         ("agent.py", "def now(): return datetime.now()", r"agent\.py reads real time"),
+        ("rover_control.py", "", "its own rover_control.py.*delete it"),
         ("rover.toml", '[[sensor]]\nname = "front"\nsource = 0\ndetector = "detect"', "plays its video in real time"),
         ("shared_simulator.py", "while True: pass", r"needs a function `create_simulator\(seed\)`"),
         ("shared_simulator.py", "def create_simulator(): return 1", r"needs a function `create_simulator\(seed\)`"),
