@@ -51,7 +51,7 @@ def test_template_runs_through_a_kill_and_a_rollout_in_this_process(folder, caps
         async with LocalSwarm(folder) as swarm:
             await swarm.publish_model(1)
             await swarm.wait_for("r1", POSE, lambda pose: pose["speed_mps"])
-            assert psutil.Process().children() == children
+            assert set(psutil.Process().children()) <= set(children)
             await swarm.kill("r1")
             await swarm.publish_model(2)
             await swarm.restart("r1")

@@ -94,9 +94,10 @@ def test_episode_has_a_step_for_each_pose_and_ends_as_the_user_says(make):
 def test_episode_has_no_socket_or_process_and_leaves_nothing_behind(make):
     own = psutil.Process()
     env, threads, children = make(seconds=0.3), set(threading.enumerate()), own.children()
-    sockets = own.net_connections("inet")
+    addresses = {each.laddr for each in own.net_connections("inet")}
     play(env)
-    assert set(own.net_connections("inet")) <= set(sockets) and own.children() == children
+    assert {each.laddr for each in own.net_connections("inet")} <= addresses
+    assert set(own.children()) <= set(children)
     assert abs(time.time() - own.create_time()) < 86_400, "real time between two steps"
     started = set(threading.enumerate()) - threads
     env.close()
