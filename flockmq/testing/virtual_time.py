@@ -213,7 +213,7 @@ def clocks_of(loops: Sequence[VirtualLoop]) -> dict[str, Any]:
 
 _active_loops: Final[list[VirtualLoop]] = []
 _CLOCKS: Final = clocks_of(_active_loops)
-"""The same for all runs, since `from time import monotonic` keeps a clock beyond the run in which it was executed."""
+"""The clocks that all runs share, since `from time import monotonic` keeps a clock beyond the run that imported it."""
 
 
 @contextmanager

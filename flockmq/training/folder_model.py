@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class FolderModel:
-    """One version.
+    """A version of a folder's model, packed with its options and ready to load.
 
     Raises:
         AgentError: It cannot be packed, or has inputs or outputs that are not numbers.

@@ -97,7 +97,7 @@ class Radio:
 
 
 class _Link:
-    """One direction between two rovers."""
+    """The link from one rover to another."""
 
     def __init__(
         self, sender: str, receiver: Receiver, conditions: Conditions, chance: random.Random
