@@ -11,7 +11,7 @@ from hashlib import blake2b
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.world.floor.geometry import depth_in, shape_of, sides_of
+from flockmq_agent.world.floor.geometry import cross_product, depth_in, shape_of, sides_of
 from flockmq_agent.world.floor.raster import CELL_M, Bounds, Window, bounds_of, filled
 
 if TYPE_CHECKING:
@@ -91,6 +91,23 @@ class Hall:
             numbers = sorted({*self._large}.union(*(self._tiles.get(tile, ()) for tile in tiles)))
         return [number for number in numbers if boxes_touch(self._bounds[number], bounds)]
 
+    def is_clear(self, start: Point, end: Point, margin_m: float) -> bool:
+        """Return True if a quick test proves that a line keeps a margin from all outlines. False is inconclusive."""
+        (x1, y1), (x2, y2) = start, end
+        west, east = min(x1, x2) - margin_m, max(x1, x2) + margin_m
+        south, north = min(y1, y2) - margin_m, max(y1, y2) + margin_m
+        outlines = [shelf.outline for shelf in self.shelves_in((west, south, east, north))]
+        for outline in [self.walls, *outlines] if self.walls else outlines:
+            x4, y4 = outline[-1]
+            for corner in outline:
+                x3, y3, (x4, y4) = x4, y4, corner
+                if x3 < west > x4 or x3 > east < x4 or y3 < south > y4 or y3 > north < y4:
+                    continue
+                line, side = (start, end), ((x3, y3), corner)
+                if not (_is_beside(line, side, margin_m) or _is_beside(side, line, margin_m)):
+                    return False
+        return True
+
     def open_cells(self, window: Window) -> int:
         """Return the cells of a window on which somebody can stand.
 
@@ -128,6 +145,13 @@ def _tiles_of(bounds: Bounds, most: int) -> list[tuple[int, int]] | None:
     return [(column, row) for column in range(int(west), int(east) + 1) for row in rows]
 
 
+def _is_beside(line: tuple[Point, Point], points: tuple[Point, Point], margin_m: float) -> bool:
+    """Return whether two points are on the same side of an endless line, and more than a margin away from it."""
+    least = margin_m * math.dist(*line)
+    one, other = cross_product(*line, points[0]), cross_product(*line, points[1])
+    return one > least < other or one < -least > other
+
+
 def boxes_touch(a: Bounds, b: Bounds) -> bool:
     """Return whether two boxes have a common point."""
     return a[0] <= b[2] and a[1] <= b[3] and a[2] >= b[0] and a[3] >= b[1]
@@ -144,11 +168,7 @@ def _open_cells(hall: Hall, window: Window) -> int:
         _trace([(y / cell_m - row, x / cell_m - column) for x, y in hall.walls], edges)
     for shelf in hall.shelves_in(bounds):
         points = [(y / cell_m - row, x / cell_m - column) for x, y in shelf.outline]
-        first, last = max(math.ceil(min(points)[0]), 0), min(math.ceil(max(points)[0]), side)
-        if first < last:
-            cells &= ~(
-                filled([(y - first, x) for y, x in points], last - first, side) << first * side
-            )
+        cells &= ~filled(points, side, side)
         _trace(points, edges)
     touched = 0
     for line in reversed(edges):

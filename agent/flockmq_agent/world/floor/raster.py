@@ -37,20 +37,25 @@ def filled(points: Sequence[Point], rows: int, columns: int) -> int:
 
     The even-odd rule takes time for each row that an edge crosses, and not for each cell.
     """
-    lines, whole_row = [0] * rows, (1 << columns) - 1
-    for (row1, column1), (row2, column2) in zip(points, [*points[1:], points[0]], strict=True):
+    ceil, whole_row = math.ceil, (1 << columns) - 1
+    first, end = max(ceil(min(points)[0]), 0), min(ceil(max(points)[0]), rows)
+    lines, (row2, column2) = [0] * (end - first), points[-1]
+    for point in points:
+        row1, column1, (row2, column2) = row2, column2, point
         top, bottom = (row1, row2) if row1 < row2 else (row2, row1)
-        if bottom <= 0 or top > rows - 1 or top == bottom or column1 <= 0 >= column2:
+        if bottom <= first or top > end - 1 or top == bottom or column1 <= 0 >= column2:
             continue
         slope = (column2 - column1) / (row2 - row1)
-        for row in range(max(math.ceil(top), 0), min(math.ceil(bottom), rows)):
-            before = math.ceil(column1 + (row - row1) * slope)
+        for row in range(
+            ceil(top) if top > first else first, ceil(bottom) if bottom < end else end
+        ):
+            before = ceil(column1 + (row - row1) * slope)
             if before > 0:
-                lines[row] ^= whole_row if before >= columns else (1 << before) - 1
+                lines[row - first] ^= whole_row if before >= columns else (1 << before) - 1
     mask = 0
     for line in reversed(lines):
         mask = mask << columns | line
-    return mask
+    return mask and mask << first * columns
 
 
 class Window(NamedTuple):
@@ -94,21 +99,9 @@ class Window(NamedTuple):
             mask ^= 1 << mask.bit_length() - 1
         return min(points, key=lambda point: math.dist(point, (x, y)))
 
-    def touches(self, bounds: Bounds) -> bool:
-        """Return whether a box overlaps the window."""
-        column, row, side, cell_m = self
-        return (
-            bounds[0] <= (column + side) * cell_m
-            and bounds[1] <= (row + side) * cell_m
-            and bounds[2] >= column * cell_m
-            and bounds[3] >= row * cell_m
-        )
-
     def mask(self, polygon: Sequence[Point]) -> int:
         """Return the cells of a polygon."""
         column, row, side, cell_m = self
-        if not self.touches(bounds_of(polygon)):
-            return 0
         return filled([(y / cell_m - row, x / cell_m - column) for x, y in polygon], side, side)
 
     def without_slivers(self, mask: int) -> int:

@@ -23,6 +23,8 @@ ERROR_CELLS: Final = 2
 """A detection's position error, in grid cells. Somebody this near to a thin wall may be on either side."""
 DETOUR_M_MAX: Final = 10.0
 """The longest walking distance that is measured, in about a millisecond. A longer one counts as just beyond it."""
+CLEAR_M: Final = 0.35
+"""The margin beside a straight line within which the wavefront follows it, so that it would find no detour."""
 WAVEFRONTS_MAX: Final = 4
 """Maximum cached maps of walking distances: enough for a standing device with a few ranges. One of 4 m takes 60 kB."""
 
@@ -91,7 +93,7 @@ def ways_from(hall: Hall, x: float, y: float, range_m: float) -> Ways:
 def way_m(hall: Hall, start: Point, place: Point, range_m: float) -> float:
     """Return the walking distance from a device to a detection. Beyond `range_m`, it is only a lower bound."""
     straight_m, range_m = math.dist(start, place), min(range_m, DETOUR_M_MAX)
-    if hall.is_open or straight_m > range_m:
+    if hall.is_open or straight_m > range_m or hall.is_clear(start, place, CLEAR_M):
         return straight_m
     return ways_from(hall, *start, range_m).to_place(*place, straight_m)
 

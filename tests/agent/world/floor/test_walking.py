@@ -1,12 +1,14 @@
 """Ways on foot, against those that Pythagoras gives."""
 
 import math
+import random
 
 import pytest
 
+from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.hall import NO_HALL, Hall, Shelf
 from flockmq_agent.world.floor.raster import Window
-from flockmq_agent.world.floor.walking import way_m, ways_from
+from flockmq_agent.world.floor.walking import CLEAR_M, way_m, ways_from
 from tests.features.floor_tracker.simulation import box
 
 X, Y = 41.5, -70.5
@@ -91,3 +93,16 @@ def test_walking_distance_to_a_place_far_beyond_the_range_is_the_straight_line()
 def test_nearest_returns_all_given_cells_if_none_is_in_range():
     corner = 1 << Window.around(X, Y, 4).bit(X + 3.9, Y + 3.9)
     assert ways_from(NO_HALL, X, Y, 4).nearest(corner) == corner
+
+
+def test_wavefront_finds_no_detour_where_a_straight_line_is_clear():
+    chance = random.Random(1)
+    for _ in range(100):
+        pose = X + chance.random(), Y + chance.random(), chance.uniform(0, math.tau)
+        length_m, half_m = chance.uniform(0.1, 6), CLEAR_M + 0.001
+        corners = box(-1.5 * half_m, -half_m, length_m + 1.5 * half_m, half_m)
+        aisle = Hall(tuple(from_pose(pose, *corner) for corner in corners))
+        start, end = pose[:2], from_pose(pose, length_m, 0)
+        assert aisle.is_clear(start, end, CLEAR_M)
+        assert not aisle.is_clear(start, from_pose(pose, length_m, 0.01), CLEAR_M)
+        assert ways_from(aisle, *start, 6).to_place(*end, length_m) == length_m
