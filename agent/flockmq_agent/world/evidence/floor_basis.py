@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.world.floor.ground import REACH_M, Ground, Need, Sector
+from flockmq_agent.world.floor.ground import REACH_M, Need, Sector
 from flockmq_agent.world.values.floor_values import FloorMoment
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.own_pose import OwnPose
@@ -88,25 +88,30 @@ def oldest_scan(need: Need, moment: FloorMoment) -> tuple[int, str] | None:
     if isinstance(where, Sector) and where.range_m == math.inf:
         tried = [where.limited(NEAR_M), where.limited(REACH_M)]
     scans = []
-    for grounds in zip(*map(moment.grounds, tried), strict=True):  # those of one pose
-        oldest = [
-            next(filter(None, (_oldest_on(ground, kind, moment) for ground in grounds)), None)
-            for kind in need.kinds or [None]
-        ]
+    for number in range(len(moment.grounds(tried[0]))):  # one for each pose
+        oldest = [_oldest_on(tried, number, kind, moment) for kind in need.kinds or [None]]
         if not any(oldest):
             return None
         scans += [(observer.scanned_ns, observer.name) for observer in oldest if observer]
     return min(scans, default=None)
 
 
-def _oldest_on(ground: Ground, kind: str | None, moment: FloorMoment) -> Observing | None:
-    """Return the observer of the oldest scan needed for an area. Those that state no coverage are the last resort."""
-    if oldest := moment.floor.survey(ground, kind).oldest:
-        return oldest
-    unstated = (
-        observer
-        for observer in moment.floor.observers_near(ground.circle)
-        if not (observer.report.covers or observer.is_blind)
-        and (kind is None or observer.detects(kind))
-    )
-    return max(unstated, key=lambda observer: observer.scanned_ns, default=None)
+def _oldest_on(
+    tried: Sequence[Sector | str], number: int, kind: str | None, moment: FloorMoment
+) -> Observing | None:
+    """Return the observer of the oldest scan needed for the first of some areas that has one, at one of the poses.
+
+    Observers that state no coverage are the last resort.
+    """
+    for where in tried:
+        ground = moment.grounds(where)[number]
+        if oldest := moment.floor.survey(ground, kind).oldest:
+            return oldest
+        if unstated := [
+            observer
+            for observer in moment.floor.observers_near(ground.circle)
+            if not (observer.report.covers or observer.is_blind)
+            and (kind is None or observer.detects(kind))
+        ]:
+            return max(unstated, key=lambda observer: observer.scanned_ns)
+    return None

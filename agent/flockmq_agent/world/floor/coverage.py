@@ -45,7 +45,6 @@ class Views(NamedTuple):
     unplaced: tuple[Unplaced, ...] = ()
 
 
-@lru_cache(maxsize=SURVEYS_MAX)
 def survey(ground: Ground, views: Views, kind: str | None) -> tuple[int | None, int]:
     """Cover an area with the observers' scans, the newest first, until no gap is left.
 
@@ -61,12 +60,20 @@ def survey(ground: Ground, views: Views, kind: str | None) -> tuple[int | None, 
         The index of the oldest coverage that is needed, or None if no point is watched; and the cells on which
         somebody could stand unseen.
     """
-    window, oldest = ground.window, None
-    unseen = ground.open_cells
-    gaps, trusted = window.without_slivers(unseen) & ground.cells, _trusted(window, views, kind)
-    for index, coverage in enumerate(views.coverages):
-        if gaps and _detects(coverage, kind) and (seen := _seen_on(ground, coverage) & trusted):
-            unseen &= ~seen
+    detecting = tuple([each if _detects(each, kind) else None for each in views.coverages])
+    return _survey(ground, detecting, _trusted(ground.window, views, kind))
+
+
+@lru_cache(maxsize=SURVEYS_MAX)
+def _survey(
+    ground: Ground, coverages: tuple[Coverage | None, ...], trusted: int
+) -> tuple[int | None, int]:
+    """Survey an area with the coverages for one kind. Kinds that the same observers detect share the result."""
+    window, unseen, oldest = ground.window, ground.open_cells, None
+    gaps = window.without_slivers(unseen) & ground.cells
+    for index, coverage in enumerate(coverages):
+        if gaps and coverage and (seen := _seen_on(ground, coverage) & trusted & unseen):
+            unseen ^= seen
             if (left := window.without_slivers(unseen) & gaps) != gaps:
                 oldest, gaps = index, left
     return oldest, gaps
@@ -151,9 +158,13 @@ def _seen(raster: Raster, coverage: Coverage) -> int:
 def _seen_on(ground: Ground, coverage: Coverage) -> int:
     """Return a mask of the cells that an observer covers, which is exact only within the area `ground`.
 
-    Most observers cover that whole area, so their outlines need not be rasterised.
+    Most observers cover all of that area or none of it, so their outlines need not be rasterised.
     """
-    if not coverage.blind and has_circle(coverage.outline, *ground.circle):
+    (left, bottom, right, top), ((x, y), radius_m) = bounds_of(coverage.outline), ground.circle
+    depth_m = min(x - left, y - bottom, right - x, top - y)
+    if depth_m < -radius_m:
+        return 0
+    if depth_m >= radius_m and not coverage.blind and has_circle(coverage.outline, *ground.circle):
         return ground.window.everything
     return _seen_in(ground.window, coverage)
 
