@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.hall import Hall
 
 Mask: TypeAlias = "NDArray[np.bool_]"
+Cells: TypeAlias = int
+"""Some cells of a grid, with a bit for each of its cells in row-major order."""
 Times: TypeAlias = "NDArray[np.float64]"
 """For each cell, when it was last searched: in seconds on the device's monotonic clock, or minus infinity."""
 CELLS_M: Final = (0.5, 1.0)
@@ -79,37 +81,44 @@ class Grid:
         self.is_open: Mask = np.zeros((rows, columns), bool)
         for tile in self.tiles:
             cells = hall.open_cells(Window(tile.column, tile.row, side, self.cell_m))
-            mask = _unpacked(cells, side, side)
+            mask = _unpacked(cells, side * side).reshape(side, side)
             self.is_open[tile.within(self.block)] = mask[: tile.rows, : tile.columns]
         if not self.is_open.any():
             raise GridError(
                 f"no square of {self.cell_m} m is free of walls and solids; give the floor plan in metres"
             )
+        self._open = int.from_bytes(
+            np.packbits(self.is_open, bitorder="little").tobytes(), "little"
+        )
         self.stated = SearchGrid(self.cell_m, self.block, int(self.is_open.sum()))
 
-    def tiles_of(self, block: Block) -> list[int]:
-        """Return the numbers of the tiles that overlap a block."""
-        return [number for number, tile in enumerate(self.tiles) if tile.common(block)]
+    def covered(self, coverage: Coverage) -> Cells:
+        """Return the open cells whose centres a coverage contains."""
+        cells = self._filled(coverage.outline) & self._open
+        for spot in coverage.blind if cells else ():
+            cells &= ~self._filled(spot)
+        return cells
 
-    def covered(self, coverage: Coverage) -> tuple[Block, Mask] | None:
-        """Return a block around a coverage, and its cells whose centres are covered; None if it is off the grid."""
-        west, south, east, north = (math.ceil(m / self.cell_m) for m in bounds_of(coverage.outline))
-        if (block := self.block.common(Block(west, south, east - west, north - south))) is None:
-            return None
-        cells = self._filled(coverage.outline, block)
-        for spot in coverage.blind:
-            cells &= ~self._filled(spot, block)
-        return block, _unpacked(cells, block.rows, block.columns)
+    def around(self, point: Point) -> Cells:
+        """Return the cells whose centres are less than a cell away from a point."""
+        column, row, columns, rows = self.block
+        east, north = point[0] / self.cell_m - column, point[1] / self.cell_m - row
+        return sum(
+            1 << y * columns + x
+            for y in {math.floor(north), math.ceil(north)}
+            for x in {math.floor(east), math.ceil(east)}
+            if 0 <= x < columns and 0 <= y < rows and math.hypot(x - east, y - north) < 1
+        )
 
-    def around(self, point: Point, block: Block) -> Mask:
-        """Return the cells of a block whose centres are less than a cell away from a point."""
-        rows, columns = np.ogrid[: block.rows, : block.columns]
-        east, north = point[0] / self.cell_m - block.column, point[1] / self.cell_m - block.row
-        return np.less(np.hypot(columns - east, rows - north), 1)
+    def _filled(self, polygon: Polygon) -> Cells:
+        (column, row, columns, rows), cell_m = self.block, self.cell_m
+        return filled([(y / cell_m - row, x / cell_m - column) for x, y in polygon], rows, columns)
 
-    def _filled(self, polygon: Polygon, block: Block) -> int:
-        points = [(y / self.cell_m - block.row, x / self.cell_m - block.column) for x, y in polygon]
-        return filled(points, block.rows, block.columns)
+
+def numbers_of(cells: Cells) -> NDArray[np.intp]:
+    """Return the indices of at least one cell in a flat array of their grid."""
+    first = (cells & -cells).bit_length() - 1
+    return _unpacked(cells >> first, cells.bit_length() - first).nonzero()[0] + first
 
 
 def _extent(walls: Polygon) -> tuple[float, Block]:
@@ -128,7 +137,6 @@ def _extent(walls: Polygon) -> tuple[float, Block]:
     )
 
 
-def _unpacked(cells: int, rows: int, columns: int) -> Mask:
-    packed = np.frombuffer(cells.to_bytes((rows * columns + 7) // 8, "little"), np.uint8)
-    bits = np.unpackbits(packed, count=rows * columns, bitorder="little")
-    return bits.reshape(rows, columns).view(bool)
+def _unpacked(cells: int, count: int) -> Mask:
+    packed = np.frombuffer(cells.to_bytes((count + 7) // 8, "little"), np.uint8)
+    return np.unpackbits(packed, count=count, bitorder="little").view(bool)

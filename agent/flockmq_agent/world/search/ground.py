@@ -1,22 +1,25 @@
 """`SearchedGround`: when each cell of a floor plan was last searched, as one device knows it.
 
 A cell's time is the latest that any scan or shared tile gives it. So the order of messages does not matter, and the
-sides of a split merge what they know. The memory depends only on the floor plan: 2.7 MB at most.
+sides of a split merge what they know. The memory depends only on the floor plan: 4 MB at most.
 """
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 import numpy as np
 
-from flockmq_agent.world.search.grid import Block
+from flockmq_agent.world.search.grid import Block, numbers_of
 from flockmq_agent.world.search.tiles import NEVER, newest_in
 
 if TYPE_CHECKING:
+    from numpy.typing import NDArray
+
     from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.world.floor.shared_tiles import Tiles
-    from flockmq_agent.world.search.grid import Grid, Mask, Times
+    from flockmq_agent.world.search.grid import Cells, Grid, Times
 
 
 class SearchedGround:
@@ -38,17 +41,27 @@ class SearchedGround:
         self.oldest_s: Times = np.empty((self.places.rows, self.places.columns))
         self.tiles: Tiles = {}
         self.changed: dict[int, bool] = {}
-        self._note_change(grid.block, is_own=False)
+        # By their indices in flat arrays: the cells of each place, and the place and the tile of each cell.
+        side, (_, _, columns, rows) = grid.per_place, self.places
+        numbers = np.arange(grid.is_open.size, dtype=np.int32).reshape(rows, side, columns, side)
+        self._cells_of = numbers.swapaxes(1, 2).reshape(rows * columns, side * side)
+        self._place_of = np.empty(grid.is_open.size, np.int32)
+        self._place_of[self._cells_of] = np.arange(rows * columns)[:, None]
+        self._tile_of = np.empty(grid.is_open.shape, np.uint8)
+        for number, tile in enumerate(grid.tiles):
+            self._tile_of[tile.within(grid.block)] = number
+        self._note_change(numbers.ravel(), is_own=False)
 
-    def add_scan(self, block: Block, cells: Mask, at_s: float, *, is_own: bool) -> float:
-        """Note that some cells of a block were searched. Return the earliest time that any of them had before."""
-        index = block.within(self.grid.block)
-        cells = cells & self.grid.is_open[index]
-        before_s = float(self._known_s[index].min(where=cells, initial=np.inf))
-        for times_s in self.heard_s[index], self._known_s[index]:
-            np.maximum(times_s, at_s, out=times_s, where=cells)
-        self._note_change(block, is_own=is_own)
-        return before_s
+    def add_scan(self, cells: Cells, at_s: float, *, is_own: bool) -> float:
+        """Note that some open cells were searched. Return the earliest time that any of them had before."""
+        if not cells:
+            return math.inf
+        numbers = numbers_of(cells)
+        before_s = self._known_s.take(numbers)
+        self._known_s.put(numbers, np.maximum(before_s, at_s))
+        self.heard_s.put(numbers, np.maximum(self.heard_s.take(numbers), at_s))
+        self._note_change(numbers, is_own=is_own)
+        return float(before_s.min())
 
     def set_tiles(self, tiles: Tiles) -> None:
         """Replace the shared tiles. What only a deleted tile has said is forgotten."""
@@ -66,7 +79,8 @@ class SearchedGround:
             shared_s = newest_in(block, grid.cell_m, self.kinds, tiles.values())
             known_s = np.maximum(shared_s, self.heard_s[index])
             self._known_s[index] = np.where(grid.is_open[index], known_s, np.inf)
-            self._note_change(block, is_own=False)
+            rows, columns = np.ogrid[index]
+            self._note_change((rows * grid.block.columns + columns).ravel(), is_own=False)
 
     def unsearched_in(self, column: int, row: int, since_s: float) -> list[Point]:
         """Return the centres of a place's cells that have not been searched since a time."""
@@ -84,13 +98,8 @@ class SearchedGround:
         """Return the share of the ground that has not been searched since a time."""
         return int((self._known_s < since_s).sum()) / self.grid.stated.open_cells
 
-    def _note_change(self, block: Block, *, is_own: bool) -> None:
-        side = self.grid.per_place
-        column, row = block.column // side, block.row // side
-        columns = -(-(block.column + block.columns) // side) - column
-        rows = -(-(block.row + block.rows) // side) - row
-        cells = Block(column * side, row * side, columns * side, rows * side)
-        times_s = self._known_s[cells.within(self.grid.block)].reshape(rows, side, columns, side)
-        self.oldest_s[Block(column, row, columns, rows).within(self.places)] = times_s.min((1, 3))
-        for number in self.grid.tiles_of(block):
+    def _note_change(self, numbers: NDArray[np.integer], *, is_own: bool) -> None:
+        places = self._place_of.take(numbers)
+        self.oldest_s.put(places, self._known_s.take(self._cells_of.take(places, 0)).min(1))
+        for number in set(self._tile_of.take(numbers).tolist()):
             self.changed[number] = is_own or self.changed.get(number, False)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections import deque
+from functools import reduce
+from operator import and_
 from typing import TYPE_CHECKING, Final
-
-import numpy as np
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Coverage
     from flockmq_agent.world.floor.observing import Observing
-    from flockmq_agent.world.search.grid import Block, Grid, Mask
+    from flockmq_agent.world.search.grid import Cells, Grid
 
 REPORTS: Final = 3
 """The number of reports in a row that must cover a cell. A glance finds nothing, since detectors miss objects.
@@ -32,23 +32,13 @@ class ScanCells:
     def __init__(self, grid: Grid) -> None:
         self._grid = grid
         self._coverage: Coverage | None = None
-        self._recent: deque[tuple[Block, Mask]] = deque(maxlen=REPORTS)
+        self._recent: deque[Cells] = deque([0] * REPORTS, maxlen=REPORTS)
 
-    def searched_by(self, coverage: Coverage | None) -> tuple[Block, Mask] | None:
-        """Take the coverage of the next report. Return a block, and its cells that now count as searched."""
-        if self._recent and coverage == self._coverage:
+    def searched_by(self, coverage: Coverage | None) -> Cells:
+        """Take the coverage of the next report, and return the cells that now count as searched."""
+        if coverage == self._coverage:
             self._recent.append(self._recent[-1])
-        elif covered := coverage and self._grid.covered(coverage):
-            self._recent.append(covered)
         else:
-            self._recent.clear()
+            self._recent.append(self._grid.covered(coverage) if coverage else 0)
         self._coverage = coverage
-        if len(self._recent) < REPORTS:
-            return None
-        block: Block | None = self._recent[0][0]
-        for other, _ in self._recent:
-            block = block and block.common(other)
-        if block is None:
-            return None
-        masks = [mask[block.within(other)] for other, mask in self._recent]
-        return block, np.logical_and.reduce(masks)
+        return reduce(and_, self._recent)

@@ -172,13 +172,12 @@ class Search:
             self._note_own_view(observer, coverage)
         if name not in self._cells:
             self._cells[name] = ScanCells(ground.grid)
-        if searched := self._cells[name].searched_by(coverage):
-            (block, cells), at_s = searched, observer.scanned_ns / 1e9
-            for point in self._unconfirmed(observer):
-                cells &= ~ground.grid.around(point, block)
-            before_s = ground.add_scan(block, cells, at_s, is_own=is_own)
-            if is_own and before_s < at_s - self.unsearched_s:
-                headway.note_new_ground()
+        cells, at_s = self._cells[name].searched_by(coverage), observer.scanned_ns / 1e9
+        for point in self._unconfirmed(observer) if cells else ():
+            cells &= ~ground.grid.around(point)
+        before_s = ground.add_scan(cells, at_s, is_own=is_own)
+        if is_own and before_s < at_s - self.unsearched_s:
+            headway.note_new_ground()
 
     def _unconfirmed(self, observer: Observing) -> list[Point]:
         """Return where a scan has detected something that is not a target yet. That ground needs another look."""

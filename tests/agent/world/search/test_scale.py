@@ -50,7 +50,7 @@ def roam(grid, side_m, robots, seconds, unsearched_s):
             poses[name] = [*ahead, heading] if is_inside else [x, y, chance.uniform(0, 7)]
             ground.set_tiles(tiles.of("map"))
             if covered := grid.covered(Coverage(tuple(view.outline(poses[name])))):
-                ground.add_scan(*covered, now_s, is_own=True)
+                ground.add_scan(covered, now_s, is_own=True)
             for level, tile in sharings[name].changes(now_s):
                 layout = tile and FloorLayout(frame="map", searched=tile)
                 sizes.append(len(encode(layout)) if layout else 0)
@@ -91,7 +91,7 @@ def test_robot_that_stands_writes_rarely_and_deletes_its_tile_once_that_is_too_o
     for now_s in range(1, 300):
         ground.set_tiles(tiles.of("map"))
         if now_s < 100:
-            ground.add_scan(*view, now_s, is_own=True)
+            ground.add_scan(view, now_s, is_own=True)
         for name, tile in sharing.changes(now_s):
             written.append(tile)
             tiles.set(("a", name), tile and FloorLayout(frame="map", searched=tile), now_s * 10**9)
@@ -109,7 +109,7 @@ def test_two_robots_that_share_the_same_ground_at_once_never_both_leave_it_to_th
         for name, sharing in sharings.items():
             sharing.ground.set_tiles(heard)
             scan = view if now_s == 1 else elsewhere[min(now_s // 6, 7)]
-            sharing.ground.add_scan(*scan, now_s, is_own=True)
+            sharing.ground.add_scan(scan, now_s, is_own=True)
             for level, tile in sharing.changes(now_s):
                 layout = tile and FloorLayout(frame="map", searched=tile)
                 tiles.set((name, level), layout, now_s * 10**9)
@@ -145,7 +145,7 @@ def test_places_lie_within_the_walls_and_outside_of_solids_and_come_nearest_firs
 
     walls, solid = moved([(0, 0), (70, 0), (0, 40)]), moved(rectangle(3, 3, 19, 9))
     ground = SearchedGround(Grid(Hall(walls, [Shelf(solid)])), CANS)
-    ground.add_scan(*ground.grid.covered(Coverage(moved(rectangle(0, 0, 40, 30)))), 1, is_own=True)
+    ground.add_scan(ground.grid.covered(Coverage(moved(rectangle(0, 0, 40, 30)))), 1, is_own=True)
     none_given_up, (origin,) = np.zeros_like(ground.oldest_s), moved([(1, 1)])
     lookup = Lookup(ground, none_given_up, Claimed(None, [], 3), origin, 0, now_s=100)
     for unsearched_s in 50, 600:
