@@ -9,6 +9,7 @@ restart. A program that reports obstacles or writes shared state is judged by it
 from __future__ import annotations
 
 import math
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from flockmq_agent.contract.text.names import UNNAMED, as_id
@@ -19,13 +20,14 @@ from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.places import PLACE_KIND
 from flockmq_agent.world.state.own_programs import OBSTACLES
 from flockmq_agent.world.values.floor_values import NO_POSE
+from flockmq_agent.world.values.paths import ValuePath
 from flockmq_agent.world.views.view import complete_ns
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from flockmq_agent.world.reducer import World
-    from flockmq_agent.world.values.paths import ValuePath
+    from flockmq_agent.world.snapshot import Snapshot
 
     LineFor: TypeAlias = Callable[[str, int], str]
 
@@ -34,6 +36,8 @@ SLOW_AFTER: Final = 2
 its robot does not move in jerks."""
 ADVISED_MS: Final = 5_000
 """The least limit that a refusal proposes."""
+TEXTS_MAX: Final = 256
+"""Maximum cached texts of paths. Each decision checks the same few (an estimate)."""
 _MS: Final = 1_000_000
 _PUBLISHED: Final = frozenset(("sensor", "inference"))
 _WRITTEN: Final = frozenset(("count", "set", "table"))
@@ -158,24 +162,26 @@ class OwnSources:
 
     def of_paths(self, paths: Iterable[ValuePath], now_ns: int) -> Iterator[Deadline]:
         """Yield the deadline of each own reading, result and agent behind some paths, also inside a function."""
+        world = None
         for path in paths:
             if path.kind in _WRITTEN:
                 yield from self._of_agents(f"{path.kind}/{path.name.partition('/')[0]}")
             elif path.kind in _PUBLISHED and path.device in {self._world.device, "+"}:
-                yield from self._of_published(path, now_ns)
+                world = world or self._world.snapshot_for_paths()
+                yield from self._of_published(path, world, now_ns)
 
-    def _of_published(self, path: ValuePath, now_ns: int) -> Iterator[Deadline]:
+    def _of_published(self, path: ValuePath, world: Snapshot, now_ns: int) -> Iterator[Deadline]:
         device, programs = self._world.device, self._world.own_programs
-        own = path.argument._replace(device=device)
+        own = ValuePath(path.kind, device, path.name, path.field)
         is_named = path.name != "+" and (path.device == device or path.name in self._sensors.names)
         names = self._readings.setdefault(own, {own.name} if is_named else set())
-        matches = own.last_matches(self._world.snapshot(), now_ns)
+        matches = own.last_matches(world, now_ns)
         ages_ns = {match.name if own.name == "+" else own.name: match.age_ns for match in matches}
         names.update(ages_ns)
         if path.kind == "inference":
             names.discard(self._sensors.model)
         for name in sorted(names):
-            what = str(own._replace(name=name))
+            what = _text_of(own, name)
             if name not in ages_ns:
                 yield Deadline.missing(f"there is no value at {what}")
                 continue
@@ -279,3 +285,8 @@ class OwnSources:
             if name not in {*owners, *sensors.observers, *sensors.cameras}:
                 observed_ns = self._observed_ns.get(name, -math.inf)
                 yield self.of_source(name, f"the data of {device}/{name}", observed_ns, now_ns)
+
+
+@lru_cache(maxsize=TEXTS_MAX)
+def _text_of(path: ValuePath, name: str) -> str:
+    return str(path._replace(name=name))

@@ -54,14 +54,15 @@ class FrameState:
             self._changed_tiles.add(tile)
 
     def inputs(self) -> FloorInputs | None:
-        """Return an immutable copy; None if the frame is empty."""
-        tiles = {
-            tile: Patch.of_landmarks(self._tiles[tile]) if tile in self._tiles else None
-            for tile in self._changed_tiles
-        }
-        self._tracks = self._tracks.updated(self._changes)
-        self._remembered = self._remembered.updated(tiles)
-        self._changes, self._changed_tiles = {}, set()
+        """Return a copy; None if the frame is empty."""
+        if self._changes:
+            self._tracks, self._changes = self._tracks.updated(self._changes), {}
+        if self._changed_tiles:
+            tiles = {
+                tile: Patch.of_landmarks(self._tiles[tile]) if tile in self._tiles else None
+                for tile in self._changed_tiles
+            }
+            self._remembered, self._changed_tiles = self._remembered.updated(tiles), set()
         if not (self._tracks.patches or self._tiles):
             return None
         landmarks, same_as = self._landmarks.frozen(), self._same_as.frozen()

@@ -234,6 +234,12 @@ class SpatialIndex:
         """The kinds of all objects in the index, such as `person`."""
         return set[str]().union(*(patch.kinds for patch in self.patches.values()))
 
+    def has_any(self, kinds: Collection[str]) -> bool:
+        """Return whether the index has an object of one of these kinds, or of any if none are given."""
+        if not kinds:
+            return bool(self.holders)
+        return not all(patch.kinds.isdisjoint(kinds) for patch in self.patches.values())
+
     def observed_tracks(self, object_id: str) -> list[ObservedTrack]:
         """Return the tracks with an id, wherever they are."""
         return [

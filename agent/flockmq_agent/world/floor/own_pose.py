@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
+from functools import lru_cache
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -43,9 +44,12 @@ UNDONE_NS: Final = 1_000_000_000
 """How long a pose is suspect after a jump back to the earlier one: tracks placed from the wrong pose last this long."""
 BRAKING_NS: Final = 500_000_000
 """The braking distance as a time at full speed: a robot that brakes for a second travels as far as in this time."""
+BODY_IDS_MAX: Final = 256
+"""Maximum cached ids of bodies: those of a large fleet. Each row that shows a robot needs one."""
 _time: Final = itemgetter(0)
 
 
+@lru_cache(maxsize=BODY_IDS_MAX)
 def body_id(device: str) -> str:
     """Return the object id of a device's body. It ranks as the oldest id, so observers adopt it."""
     return f"0-{short_hash(device)}"
@@ -161,9 +165,11 @@ class OwnPose(NamedTuple):
 
     def _around(self, at_ns: int) -> tuple[_Sample, _Sample]:
         """Return the poses before and after a time; outside of the history, the nearest one twice."""
-        samples = (*self.earlier, (self.at_ns, self.pose))
-        index = bisect_right(samples, at_ns, key=_time)
-        return samples[max(index - 1, 0)], samples[min(index, len(samples) - 1)]
+        earlier, newest = self.earlier, (self.at_ns, self.pose)
+        if at_ns >= self.at_ns or not earlier:
+            return newest, newest
+        index = bisect_right(earlier, at_ns, key=_time)
+        return earlier[index and index - 1], earlier[index] if index < len(earlier) else newest
 
     def _measured_motion(self) -> _Motion:
         """Return the latest motion; after an impossible acceleration, the slower of the last two motions."""
