@@ -58,7 +58,11 @@ def printer(form: OutputForm) -> Callable[[aiomqtt.Message], None]:
     line_end = b"" if form is OutputForm.BYTES else b"\n"
 
     def show_text(message: aiomqtt.Message) -> None:
-        console.print(format_message(message, _now_ms(), characters_max))
+        text = format_message(message, _now_ms(), characters_max)
+        if console.is_terminal:
+            console.print(text)
+        else:
+            print_line(text.plain)  # a pipe gets no colours, and rendering is slow
 
     def show_json(message: aiomqtt.Message) -> None:
         print_line(line_of(message, _now_ms()).decode())
