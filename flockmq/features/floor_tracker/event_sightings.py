@@ -62,37 +62,37 @@ class EventSightings:
         by_obstacle = {track.obstacle: track for track in tracks}
         added = [_sighting(track.obstacle, track, scan) for track in numbered if track.obstacle]
         sightings = [*scan.sightings, *added]
-        places = [track.position for track in by_obstacle.values()]
-        places += [
-            (s.x_m, s.y_m) for s in scan.sightings if s.x_m is not None and s.y_m is not None
-        ]
-        ground, circles = Circle.around(places, ZONE_MARGIN_M), floor.layouts.circles
-        near = {
-            name: outline
-            for name, outline in floor.outlines.items()
-            if ground.touches(*circles[name])
-        }
+        near = _zones_near(by_obstacle.values(), scan, floor) if floor.outlines else {}
         before, self._zones = self._zones, {}
-        for index, sighting in enumerate(sightings):
+        for index in range(len(sightings)):
+            sighting = sightings[index]
             if not sighting.tracked or sighting.x_m is None or sighting.y_m is None:
                 continue
             track = by_obstacle.get(sighting.id)
             position = track.position if track else (sighting.x_m, sighting.y_m)
-            zones = _zones_at(position, before.get(sighting.id, ()), near)
+            zones = _zones_at(position, before.get(sighting.id, ()), near) if near else ()
             self._zones[sighting.id] = zones
             if zones:
                 zones = tuple(dict.fromkeys((*sighting.zones, *zones)))[:ZONES_MAX]
-            sightings[index] = sighting._replace(
-                zones=zones or sighting.zones,
-                velocity_mps=sighting.velocity_mps or (track.velocity if track else None),
-            )
+                sightings[index] = sighting = sighting._replace(zones=zones)
+            if track and not sighting.velocity_mps:
+                sightings[index] = sighting._replace(velocity_mps=track.velocity)
         return sightings
 
 
 def _sighting(obstacle: str, track: Track, scan: PlacedScan) -> Sighting:
     distance_m = event_distance_m(scan.pose, track.position)
-    x_m, y_m = track.position
-    return Sighting(obstacle, track.kind, "", distance_m, x_m, y_m, frame=scan.frame, tracked=True)
+    return Sighting(
+        obstacle, track.kind, "", distance_m, *track.position, frame=scan.frame, tracked=True,
+        velocity_mps=track.velocity,
+    )  # fmt: skip
+
+
+def _zones_near(tracks: Iterable[Track], scan: PlacedScan, floor: Floor) -> dict[str, Polygon]:
+    places = [track.position for track in tracks]
+    places += [(s.x_m, s.y_m) for s in scan.sightings if s.x_m is not None and s.y_m is not None]
+    ground, circles = Circle.around(places, ZONE_MARGIN_M), floor.layouts.circles
+    return {name: zone for name, zone in floor.outlines.items() if ground.touches(*circles[name])}
 
 
 def _zones_at(

@@ -2,8 +2,8 @@
 
 For each scan, the observer
 
-1. predicts the objects near it from the tracks of all observers, its own included, and takes an own track out of
-   an object that the others see elsewhere;
+1. predicts the near objects of its kinds from the tracks of all observers, its own included, and takes an own track
+   out of an object that the others see elsewhere;
 2. merges objects that agree in position and velocity, unless one observer sees both. The senior id stays;
 3. assigns its detections to objects (global nearest neighbour), and starts a new object for each that is left;
 4. updates its own tracks. A track filters only this observer's detections, so readers count nothing twice.
@@ -196,11 +196,8 @@ class FloorTracker:
             if elapsed_s <= QUICK_S
             else {}
         )
-        expected = self._regroup(
-            [detection for i, detection in enumerate(detections) if i not in continued],
-            at_ns,
-            floor,
-        )
+        surprises = [detection for i, detection in enumerate(detections) if i not in continued]
+        expected = self._regroup(surprises, at_ns, floor)
         if not keeps_places:
             detections = resolved(detections, expected.values())
         for track in self.tracks.values():
@@ -235,7 +232,7 @@ class FloorTracker:
                 self._ended.append(track)
         for detection in left:
             self._follow(detection, self._new_id(), None)
-        if self._settings.standing and self._floor.landmarks and (expected or left):
+        if self._settings.standing and self._floor.landmarks and (expected or surprises):
             self._rename({key: self._new_id() for key in mistaken_ids(self.tracks, covers, floor)})
             self._rename(shifted_ids(self.tracks, self._settings.standing, floor))
         if self._settings.needs_witness:
@@ -329,7 +326,10 @@ class FloorTracker:
             ids = {detection.id for detection in surprises if detection.is_tracked}
             own_ids = [key for key, track in self.tracks.items() if track.detection.id in ids]
         places += [self.tracks[own_id].place_after(0) for own_id in own_ids]
-        expected = self._predict(places, own_ids, at_ns, floor) if places else {}
+        if not places:
+            return {}
+        kinds = {each.kind for each in surprises} | {each.kind for each in self.tracks.values()}
+        expected = self._predict(places, kinds, own_ids, at_ns, floor)
         own = [own_id for own_id in self.tracks if own_id in expected]
         for object_id in [
             own_id for own_id in own if self._must_split(own_id, expected[own_id], at_ns)
@@ -347,16 +347,21 @@ class FloorTracker:
         return expected
 
     def _predict(
-        self, places: Sequence[Point], own_ids: Iterable[str], at_ns: int, floor: Floor
+        self,
+        places: Sequence[Point],
+        kinds: set[str],
+        own_ids: Iterable[str],
+        at_ns: int,
+        floor: Floor,
     ) -> dict[str, Expected]:
-        """Return the objects within reach of some places, and those of some own tracks; the senior ones first."""
+        """Return the objects of some kinds near some places, and those of some own tracks; the senior ones first."""
         newest = max(
             floor.track_index.newest_id, floor.landmark_index.newest_id, *self.tracks, key=seniority
         )
         self._highest = max(self._highest, int(newest.partition("-")[0]))
         cells, ground = {cell_of(*place) for place in places}, Circle.around(places, NEIGHBOURS_M)
         near = set[float]().union(*map(cells_around, cells))
-        seconds, ids = (at_ns - self._at_ns) / 1e9, self._ids_of_others(floor, ground, near)
+        seconds, ids = (at_ns - self._at_ns) / 1e9, self._ids_of_others(floor, ground, near, kinds)
         ids.update(own_ids)
         for object_id, track in self.tracks.items():
             if object_id not in ids and cell_of(*track.place_after(seconds)) in near:
@@ -370,7 +375,7 @@ class FloorTracker:
                 observed_tracks.append(self._as_observed(self.tracks[object_id], at_ns))
             if observed_tracks:
                 groups[object_id] = observed_tracks
-        for object_id in floor.landmark_index.touching(ground):
+        for object_id in floor.landmark_index.touching(ground, kinds):
             landmark = floor.landmarks[object_id][0]
             if not groups.get(object_id) and cell_of(*landmark.position) in near:
                 variance = landmark.error_m**2 + BIAS_M**2
@@ -400,13 +405,15 @@ class FloorTracker:
             [self._me], self._expect([mine], at_ns).place, self._expect(others, at_ns)
         )
 
-    def _ids_of_others(self, floor: Floor, ground: Circle, near: set[float]) -> set[str]:
-        """Return the ids of other observers' tracks in the cells `near`, which lie within `ground`."""
+    def _ids_of_others(
+        self, floor: Floor, ground: Circle, near: set[float], kinds: set[str]
+    ) -> set[str]:
+        """Return the ids of other observers' tracks of some kinds in the cells `near`, which lie within `ground`."""
         index, own = floor.track_index, floor.patch_of(self._device, self._sensor)
         ids_by_cell: dict[tuple[str, float], set[str]] = {}
         for patch in index.near(ground):
-            for object_id, (place, _, _) in patch.spots.items() if patch is not own else ():
-                if (cell := cell_of(*place)) in near:
+            for object_id, (place, _, kind) in patch.spots.items() if patch is not own else ():
+                if kind in kinds and (cell := cell_of(*place)) in near:
                     cell_ids = ids_by_cell.setdefault(
                         (patch.observed_tracks[object_id].device, cell), set()
                     )
