@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 from functools import lru_cache
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.payloads.floor import OWN_FRAME
@@ -28,7 +29,7 @@ from flockmq_agent.core.interfaces.sensor import AmbiguousKey
 from flockmq_agent.sensors.floor.sightings import SAME_ANGLE_RAD
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
+    from collections.abc import Collection, Iterable, Iterator, Mapping
 
     from flockmq_agent.core.interfaces.sensor import Sighting
 
@@ -66,6 +67,9 @@ _FLAGS: Final = dict.fromkeys(("relative", "isrelative", "normalized", "normalis
     ("positioninitialized", "positioninitialised", "localized", "localised", "islocalized", "islocalised"), True
 )  # fmt: skip
 """The Boolean keys, each with the value that leaves the position usable as it is."""
+_WITHOUT_UNIT: Final = frozenset({"age", "latency", "delay"})
+_EARLIER: Final = frozenset({*_DOCUMENTED, *_FLAGS, *_VALID, *_WITHOUT_UNIT})
+_beginning: Final = itemgetter(slice(KEY_CHARACTERS_MAX))
 
 
 def with_documented_keys(
@@ -120,7 +124,7 @@ def former_timestamps(fields: Mapping[str, Any]) -> dict[str, object]:
     """Return the time stamps that are set, by key."""
     return {
         key: value
-        for key, value in items_of(fields)
+        for key, value in _earlier_items(fields)
         if _DOCUMENTED.get(_normalise(key)) == "timestamp"
         and (any(value.values()) if isinstance(value, dict) else value)
     }
@@ -135,7 +139,7 @@ def ambiguous_in(
     fields: Mapping[str, Any], frame: str, age_ms: float, *, counts_images: bool = True
 ) -> Iterator[AmbiguousKey]:
     """Yield the keys from which 0.6.0 read a flaw, or another frame or a greater age than the documented keys give."""
-    for key, value in items_of(fields):
+    for key, value in _earlier_items(fields):
         normalised_key = _normalise(key)
         name = _DOCUMENTED.get(normalised_key, "")
         if key in SIGHTING_AGE_KEYS and key in fields:
@@ -187,10 +191,10 @@ def ambiguous_in_pose(
     """Yield the ambiguous keys of a pose that the documented keys accept. Any other frame is a flaw."""
     for ambiguity in ambiguous_in(fields, frame, age_ms, counts_images=False):
         yield AmbiguousKey(ambiguity.key, is_flaw=True) if ambiguity.frame else ambiguity
-    for key, value in fields.items():
+    for key, value in fields.items() if _has_earlier_keys(fields) else ():
         normalised_key = _normalise(key)
         if (normalised_key in _VALID and is_false(value)) or (
-            normalised_key in {"age", "latency", "delay"} and value
+            normalised_key in _WITHOUT_UNIT and value
         ):
             yield AmbiguousKey(key[:KEY_CHARACTERS_MAX], is_flaw=True)
     if _has_two_headings(fields):
@@ -214,6 +218,15 @@ def _is_flaw(normalised_key: str, value: object) -> bool:
         unit = value.strip().lower()
         return unit in _FORMER_UNITS or OTHER_UNIT.fullmatch(unit) is not None
     return False
+
+
+def _has_earlier_keys(fields: Mapping[str, Any]) -> bool:
+    return not _EARLIER.isdisjoint(map(_letters, map(_beginning, fields)))
+
+
+def _earlier_items(fields: Mapping[str, Any]) -> Iterable[tuple[str, Any]]:
+    """Return `items_of` a JSON object, or nothing if none of its keys had a meaning, as with most programs."""
+    return items_of(fields) if _has_earlier_keys(fields) else ()
 
 
 def _normalise(key: str) -> str:
