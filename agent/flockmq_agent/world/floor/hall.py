@@ -23,8 +23,10 @@ TILE_M: Final = 8.0
 """The side of a tile of the spatial index of shelves. The grid around a robot touches about nine tiles."""
 TILES_MAX: Final = 256
 """Maximum index tiles for one shelf. A larger shelf is not indexed, and each query checks its bounding box."""
+BOXES_PER_TILE: Final = 8
+"""How many bounding boxes can be checked in the time that one tile takes (an estimate)."""
 WINDOWS_MAX: Final = 16
-"""Maximum cached masks of the cells free of walls and shelves: a few for each command of a device, 0.6 MB at most."""
+"""Maximum cached masks of the cells free of walls and shelves: a few for each command of a device, 1.2 MB at most."""
 DEPTH_M_MAX: Final = 5.0
 """How far the search for free floor reaches from a point in a shelf. An object that is deeper inside stops no robot."""
 
@@ -87,7 +89,8 @@ class Hall:
     def numbers_in(self, bounds: Bounds) -> list[int]:
         """Return the indices of those shelves in `shelves`."""
         numbers: Iterable[int] = range(len(self.shelves))
-        if (tiles := _tiles_of(bounds, len(self._tiles))) is not None:
+        most = len(self.shelves) // BOXES_PER_TILE
+        if most and (tiles := _tiles_of(bounds, most)) is not None:
             numbers = sorted({*self._large}.union(*(self._tiles.get(tile, ()) for tile in tiles)))
         return [number for number in numbers if boxes_touch(self._bounds[number], bounds)]
 
@@ -118,7 +121,7 @@ class Hall:
 
     def walkable_cells(self, window: Window) -> int:
         """Return the cells free of walls and shelves, except gaps of up to two cells, into which nobody fits."""
-        return window.grown(window.without_slivers(self.open_cells(window)))
+        return _walkable_cells(self, window)
 
     def depth_m(self, x: float, y: float) -> float:
         """Return the distance from a point to the nearest walkable floor, accurate to a cell; 0 if it is on it."""
@@ -174,6 +177,11 @@ def _open_cells(hall: Hall, window: Window) -> int:
     for line in reversed(edges):
         touched = touched << side | line
     return cells & ~touched
+
+
+@lru_cache(maxsize=WINDOWS_MAX)
+def _walkable_cells(hall: Hall, window: Window) -> int:
+    return window.grown(window.without_slivers(hall.open_cells(window)))
 
 
 def _trace(points: Sequence[Point], lines: list[int]) -> None:

@@ -89,9 +89,14 @@ class Patch:
 
     def __init__(self, spots: Mapping[str, _Spot], observer: Observing | None = None) -> None:
         self.spots, self.observer = spots, observer
-        centres, radii_m, kinds = zip(*spots.values(), strict=True) if spots else [()] * 3
-        self.bounds, self.kinds = Circle.around(centres, max(radii_m, default=0)), set(kinds)
-        self.view = _NOWHERE
+        self.bounds = self.view = _NOWHERE
+        self.kinds: set[str] = set()
+        if len(spots) == 1:  # a robot's body, or an obstacle
+            ((centre, radius_m, kind),) = spots.values()
+            self.bounds, self.kinds = Circle(centre, radius_m), {kind}
+        elif spots:
+            centres, radii_m, kinds = zip(*spots.values(), strict=True)
+            self.bounds, self.kinds = Circle.around(centres, max(radii_m)), set(kinds)
 
     @classmethod
     def of_report(cls, observer: Observing, before: Patch | None = None) -> Patch:
@@ -153,7 +158,7 @@ class Patch:
 
     def concerns(self, circle: Circle) -> bool:
         """Return whether a circle may overlap this entry's objects or the area that its observer covers."""
-        return self.bounds.touches(*circle) or self.view.touches(*circle)
+        return circle.touches(*self.bounds) or circle.touches(*self.view)
 
     def touching(self, circle: Circle, kinds: Collection[str] = ()) -> list[str]:
         """Return the ids of this entry's objects that may be in a circle, filtered by `kinds` if given."""
@@ -204,11 +209,13 @@ class SpatialIndex:
         if not changes.keys() <= self.patches.keys():
             new.patches = dict(sorted(new.patches.items()))
         circle, local = self._vicinity
-        entries = [entry for entry in local.items() if entry[0] not in changes]
-        entries += [
-            (key, patch) for key, patch in changes.items() if patch and patch.concerns(circle)
-        ]
-        new._vicinity = circle, dict(sorted(entries))
+        near = local.copy()
+        for key, patch in changes.items():
+            if patch and patch.concerns(circle):
+                near[key] = patch
+            else:
+                near.pop(key, None)
+        new._vicinity = circle, near if near.keys() <= local.keys() else dict(sorted(near.items()))
         return new
 
     def around(self, circle: Circle) -> Iterable[Patch]:

@@ -288,9 +288,9 @@ class LostObjects:
         if not patch.kinds <= detected and len(detected) < KINDS_MAX:
             store_newest(self._detected, name, detected | patch.kinds, TRACK_REPORTS_MAX)
         step = self._histories.on_report(observer, patch)
-        for history in _by_each_interpretation(step.ended):
+        for history in _by_each_interpretation(step.ended) if step.ended else ():
             self._lose(history, observer, before)
-        for history in _by_each_interpretation(step.jumped):
+        for history in _by_each_interpretation(step.jumped) if step.jumped else ():
             self._keep_previous_place(history, observer)
         if self._lost:
             concerned = self._concerned(name, patch.extent)
