@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import math
 from contextlib import redirect_stdout
 from typing import TYPE_CHECKING, Any
 
@@ -90,7 +91,7 @@ def _box(tensor: TensorInfo) -> spaces.Box:
 
 def _output(values: Any, tensor: TensorInfo) -> Array:
     numbers, kind = np.asarray(values, np.float64), _type_of(tensor)
-    if numbers.size != np.prod(tensor.shape) or not np.isfinite(numbers).all():
+    if numbers.size != math.prod(tensor.shape) or not np.isfinite(numbers).all():
         raise ValueError(
             f"{tensor.name} of an action takes finite numbers of shape {tensor.shape}, but is {values!r:.200}"
         )

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 V = TypeVar("V")
 
 _SHOWN_MAX: Final = 40
+_FEW_MAX: Final = 32
+"""The most numbers that Python checks sooner than numpy does (an estimate)."""
 _FLOAT32_MAX: Final = float(np.finfo(np.float32).max)
 SATURATED_MIN: Final = 0.1
 """The fraction of an input's values that must be far out of range to count as saturation rather than as outliers.
@@ -138,8 +140,7 @@ def arrays_of(
         InputRefused: An input is missing, unknown, or has the wrong shape or type.
     """
     by_name = match_keras_name(by_name, inputs)
-    wrong = describe_name_mismatch(by_name, inputs)
-    if wrong:
+    if wrong := describe_name_mismatch(by_name, inputs):
         raise InputRefused(wrong)
     if is_image:
         inputs = [inputs[0]._replace(dtype="uint8", scale=0.0), *inputs[1:]]
@@ -214,9 +215,9 @@ def array_for(values: Any, tensor: TensorInfo, name: str = "") -> Array:
     Raises:
         InputRefused: The values have the wrong shape or type.
     """
-    if _is_one_float(values) and tensor.is_float and math.prod(tensor.shape) == 1:
-        # Most configured inputs are one number, for which the steps below take longer than a small model.
-        return np.array(values[0], np.float32, ndmin=len(tensor.shape))
+    if _are_few_floats(values, math.prod(tensor.shape)) and tensor.is_float:
+        # Most configured inputs are a few numbers, for which the steps below take longer than a small model.
+        return np.array(values, np.float32).reshape(tensor.shape)
     name = name or f"inputs.{tensor.name}"
     array = _texts(name, values) if tensor.is_text else _numbers(name, values)
     if array.shape != tensor.shape:
@@ -239,13 +240,13 @@ def array_for(values: Any, tensor: TensorInfo, name: str = "") -> Array:
     return array
 
 
-def _is_one_float(values: Any) -> bool:
-    """Return whether the values are a list of a single float that is finite as float32."""
+def _are_few_floats(values: Any, count: int) -> bool:
+    """Return whether the values are a short list of so many floats that are finite as float32."""
     return (
         type(values) is list
-        and len(values) == 1
-        and type(values[0]) is float
-        and abs(values[0]) <= _FLOAT32_MAX
+        and len(values) == count <= _FEW_MAX
+        and set(map(type, values)) == {float}
+        and math.hypot(*values) <= _FLOAT32_MAX
     )
 
 

@@ -23,7 +23,7 @@ def clip_to_bounds(values: Array, bounds: Bounds) -> Array:
     if not bounds:
         return values
     low, high = np.array(bounds, values.dtype).T
-    clipped = np.clip(values, low, high).reshape(values.shape)
+    clipped = np.minimum(np.maximum(values, low), high).reshape(values.shape)
     return np.where(np.isfinite(values), clipped, values)
 
 
