@@ -18,7 +18,7 @@ class InputAge(NamedTuple):
     runs_anyway: bool = False
     """Whether the model runs even on an incomplete or old input. Its output then goes to `on_incomplete`."""
     deferred: Callable[[], tuple[int, str]] | None = None
-    """Computes the age and name of further data, such as scans. It is costly, so it normally runs after the result."""
+    """Computes the age and name of further data, such as scans. It is costly, so the model does not wait for it."""
     deferred_max_ns: int = 0
     """A cheap upper bound of the deferred age."""
 

@@ -262,7 +262,10 @@ class InputAdapter(ABC):
 
     def is_triggered_by(self, topic: str) -> bool:
         """Return whether a topic carries one of the model's values."""
-        return any(matches(topic) for matches in self._matchers)
+        for matches in self._matchers:  # noqa: SIM110 - `any` would make a generator for each message
+            if matches(topic):
+                return True
+        return False
 
     def hear(self, batch: BatchEvent) -> None:
         """Trigger the model if a batch that the world has applied changes one of its values."""
@@ -270,11 +273,11 @@ class InputAdapter(ABC):
             return
         messages = []
         for message, outcome in zip(batch.messages, batch.outcomes, strict=True):
-            if is_new_reading(message, outcome) and self.is_triggered_by(message.topic):
+            if not self.is_triggered_by(message.topic):
+                continue
+            if is_new_reading(message, outcome):
                 messages.append(message)
-            elif outcome in {Outcome.INVALID, Outcome.FAILED} and self.is_triggered_by(
-                message.topic
-            ):
+            elif outcome in {Outcome.INVALID, Outcome.FAILED}:
                 self._context.note_invalid(message.topic)
         if not messages:
             return

@@ -68,7 +68,9 @@ class FloorBasis:
     def newest_scan_ns(self) -> int:
         """Return the time of the newest scan of the areas that the inputs read; 0 if there is none."""
         circles = {
-            (moment.floor, moment.circle(need.where)) for need, moment in self.moments.items()
+            (moment.floor, moment.circle(need.where))
+            for need, moment in self.moments.items()
+            if moment.floor.observers
         }
         observers = (
             observer

@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from flockmq_agent.world.reducer import World
-    from flockmq_agent.world.snapshot import Snapshot
 
     LineFor: TypeAlias = Callable[[str, int], str]
 
@@ -162,20 +161,21 @@ class OwnSources:
 
     def of_paths(self, paths: Iterable[ValuePath], now_ns: int) -> Iterator[Deadline]:
         """Yield the deadline of each own reading, result and agent behind some paths, also inside a function."""
-        world = None
         for path in paths:
             if path.kind in _WRITTEN:
                 yield from self._of_agents(f"{path.kind}/{path.name.partition('/')[0]}")
             elif path.kind in _PUBLISHED and path.device in {self._world.device, "+"}:
-                world = world or self._world.snapshot_for_paths()
-                yield from self._of_published(path, world, now_ns)
+                yield from self._of_published(path, now_ns)
 
-    def _of_published(self, path: ValuePath, world: Snapshot, now_ns: int) -> Iterator[Deadline]:
+    def _of_published(self, path: ValuePath, now_ns: int) -> Iterator[Deadline]:
         device, programs = self._world.device, self._world.own_programs
         own = ValuePath(path.kind, device, path.name, path.field)
         is_named = path.name != "+" and (path.device == device or path.name in self._sensors.names)
         names = self._readings.setdefault(own, {own.name} if is_named else set())
-        matches = own.last_matches(world, now_ns)
+        if path.kind == "sensor":
+            matches = own.last_measurements(self._world.readings.newest.frozen(), now_ns)
+        else:
+            matches = own.find(self._world.snapshot_for_paths(), now_ns)
         ages_ns = {match.name if own.name == "+" else own.name: match.age_ns for match in matches}
         names.update(ages_ns)
         if path.kind == "inference":

@@ -37,6 +37,7 @@ from flockmq_broker.api.topics import is_id
 if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.snapshot import Snapshot
+    from flockmq_agent.world.views.view import Heard
 
 FLEET: Final = "fleet"
 """Placeholder for the device of a value that belongs to no device, such as a total."""
@@ -240,12 +241,21 @@ class ValuePath(NamedTuple):
         return (match for match in matches if world.is_up(match.device, now_ns))
 
     def last_matches(self, world: Snapshot, now_ns: int) -> Iterator[PathMatch]:
-        """Yield what the path matches without its function, with the last measured value in place of a failed one."""
-        if self.kind != "sensor":
-            yield from self.argument.find(world, now_ns)
-            return
-        for device, name, *_ in self._entries(world):
-            reading = world.all_readings[device, name]
+        """Return what the path matches without its function, with the last measured value in place of a failed one."""
+        if self.kind == "sensor":
+            return self.last_measurements(world.all_readings, now_ns)
+        return self.argument.find(world, now_ns)
+
+    def last_measurements(
+        self, readings: Mapping[tuple[str, str], Heard[Any]], now_ns: int
+    ) -> Iterator[PathMatch]:
+        """Yield the `last_matches` of a `sensor/` path, which need only the readings of a world."""
+        named = self.device, self.name
+        for device, name in (
+            [key for key in readings if self.matches(*key)] if "+" in named else [named]
+        ):
+            if (reading := readings.get((device, name))) is None:
+                continue
             last = last_measured(reading, self.field)
             value = value_at(reading.message, self.field) if last is None else last.message
             if value is not None:

@@ -50,6 +50,7 @@ FAR = "sensor/far/s/x"
 
 async def test_result_is_emitted_and_published_with_its_times():
     async with Rig() as rig:
+        rig.own.inputs.drives_commands = True
         rig.worker.takes_s, heard_ns = 0.02, time.monotonic_ns()
         rig.deliver(replace(rig.reading(4), published_ns=heard_ns - 30 * MS))
         await asyncio.sleep(0.1)

@@ -53,6 +53,7 @@ class Fitting(Following):
 @pytest.mark.parametrize(("keys", "expected"), [({}, [2]), ({"queue": 5}, [1, 2])])
 async def test_observations_run_the_model(keys, expected):
     async with Rig(Features(), PAIR, **keys) as rig:
+        rig.own.inputs.drives_commands = True
         assert not rig.own.inputs.follows_world and not rig.own.elsewhere
         assert await rig.observe(1, 2) == expected
         assert (rig.published[-1]["state_age_ms"], rig.published[-1]["horizon_s"]) == (3, 10)
