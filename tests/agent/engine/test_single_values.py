@@ -1,4 +1,4 @@
-"""An input of one number takes a shortcut, which must agree with the conversion of arrays."""
+"""An input of a few numbers takes a shortcut, which must agree with the conversion of arrays."""
 
 import math
 from itertools import product
@@ -29,6 +29,13 @@ def test_list_of_one_value_is_converted_like_an_array(dtype, scale):
     for value, shape in product(values, [(), (1,), (1, 1), (1, 2)]):
         tensor = TensorInfo(shape, dtype, name="x", scale=scale)
         assert outcome([value], tensor) == outcome(np.array([value]), tensor), (value, shape)
+
+
+@pytest.mark.parametrize("open_sides", [(), (0,), (0, 1)])
+def test_list_of_a_few_values_is_converted_like_an_array(open_sides):
+    for value, shape in product((0.1, 3e38, 7, *NOT_FINITE), [(1, 4), (2, 2), (1, 2), (1, 5)]):
+        tensor, values = TensorInfo(shape, "float32", name="x", open=open_sides), [1.5, value] * 2
+        assert outcome(values, tensor) == outcome(np.array(values), tensor), (value, shape)
 
 
 @pytest.mark.parametrize("value", NOT_FINITE)
