@@ -12,7 +12,22 @@ from sim.randomness import stream
 if TYPE_CHECKING:
     from flockmq_broker.mesh.link.datagram_channel import Channel, Datagram
 
-__all__ = ["DatagramNetwork"]
+__all__ = ["DatagramNetwork", "NoCipher"]
+
+
+class NoCipher:
+    """Adds a tag of the real length, and hides nothing. The tag is the key."""
+
+    def __init__(self, key: int) -> None:
+        self._tag = key.to_bytes(16)
+
+    def encrypt(self, nonce: bytes, plaintext: bytes) -> bytes:
+        """Add the tag."""
+        return plaintext + self._tag
+
+    def decrypt(self, nonce: bytes, data: bytes) -> bytes | None:
+        """Remove the tag; return None if it is that of another key."""
+        return data[:-16] if data.endswith(self._tag) else None
 
 
 class DatagramNetwork(Network):
@@ -21,6 +36,8 @@ class DatagramNetwork(Network):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self.air = PathConditions()
         """The latency, loss and duplication of datagrams."""
+        self.unreachable: set[tuple[str, ...]] = set()
+        """The senders and receivers between which all datagrams are lost."""
         self.datagrams: list[tuple[str, bytes]] = []
         """The sender and bytes of each datagram so far."""
         super().__init__(*arguments, **options)
@@ -59,7 +76,7 @@ class DatagramNetwork(Network):
     def _land(self, what: tuple[str, Datagram, bool]) -> None:
         source, (channel, data), is_interest = what
         mesh = self.devices[channel.device].mesh
-        if mesh is None:
+        if mesh is None or (source, channel.device) in self.unreachable:
             return
         if not is_interest:
             mesh.datagram_receiver.receive(source, data, source, self.now_ns)

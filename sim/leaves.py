@@ -16,7 +16,7 @@ from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.link.datagram_channel import Channel
 from flockmq_broker.mesh.link.link_role import WIRED, WIRELESS
 from flockmq_broker.mesh.tables.arrivals import Arrivals
-from sim.datagrams import DatagramNetwork
+from sim.datagrams import DatagramNetwork, NoCipher
 from sim.device import NEVER_NS
 from sim.faults.plants import PlantedBug
 from sim.randomness import stream
@@ -64,16 +64,6 @@ PLANTS: Final = {
 }
 
 
-class _NoCipher:
-    """Adds a tag of the real length, and hides nothing."""
-
-    def encrypt(self, nonce: bytes, plaintext: bytes) -> bytes:
-        return plaintext + bytes(16)
-
-    def decrypt(self, nonce: bytes, data: bytes) -> bytes:
-        return data[:-16]
-
-
 class _Reports(Watcher):
     """The times at which each robot got reports, and at which these were made."""
 
@@ -115,7 +105,7 @@ class LeafRun:
             for robot in [each for each in ROBOTS if each != origin]:
                 network.devices[robot].running.interests.add(origin, origin, NEVER_NS)
                 if has_datagrams:
-                    number, cipher = ROBOTS.index(robot), _NoCipher()
+                    number, cipher = ROBOTS.index(robot), NoCipher(0)
                     network.open_channel(
                         Channel(robot, number, cipher), Channel(origin, number, cipher)
                     )

@@ -24,7 +24,9 @@ with atheris.instrument_imports(include=["flockmq_broker.mesh", "flockmq_broker.
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.mesh.wire import frame
     from flockmq_broker.mesh.wire.control import Hello, encode_control
+    from flockmq_broker.mesh.wire.message import Message
     from flockmq_broker.mesh.wire.releases import RELEASE
+    from flockmq_broker.mesh.wire.values import EncodedValues
     from flockmq_broker.server.links import deflation
     from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
 
@@ -107,6 +109,11 @@ def seeds(corpus: Path) -> None:
         for kind, body in frame.decode_frame(bytes.fromhex(golden["frame"])):
             story += bytes((1, kind)) + len(body).to_bytes(2, "big") + body[:65_535]
         (corpus / path.stem).write_bytes(story)
+    for payload in b"x", b"x" * 300:  # the longer one is compressed
+        record = EncodedValues(1, [Message(1, 0, 500, 0, "a/b", payload)]).record(NOW_NS)
+        kind, body = frame.decode_record(record)
+        story = bytes((1, kind)) + len(body).to_bytes(2, "big") + body
+        (corpus / f"values-{len(payload)}").write_bytes(story)
 
 
 def main() -> None:

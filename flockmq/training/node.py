@@ -90,6 +90,9 @@ class StandInNode:
     ) -> None:
         self._subscribers.append((callback, prefixes))
 
+    def seconds_to_tick(self, period_s: float) -> float:
+        return period_s
+
     def advance_incarnation(self, above: int) -> None:
         self.incarnation = max(self.incarnation, above + 1)
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.mesh.link.datagram_channel import Address, Datagram
+    from flockmq_broker.mesh.link.datagram_channel import Datagram
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.node.turn import Turn
 
@@ -24,8 +23,7 @@ class Datagrams:
         """Register the function that transmits outgoing datagrams. It runs just before a turn's frames are written."""
         self._turn.send_datagram = send
 
-    def receive(self, origin: str, data: bytes, address: Address) -> None:
-        """Process a datagram from `origin`, and deliver its messages to this device's subscribers."""
-        self.receiver.receive(origin, data, address, time.monotonic_ns())
+    def deliver(self) -> None:
+        """Deliver what the receiver has just got to this device's subscribers."""
         if self._mesh.events or self._mesh.muting.needs_review:
             self._turn.on_datagram()

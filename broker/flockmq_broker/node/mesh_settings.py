@@ -32,6 +32,11 @@ class MeshSettings:
         self.fleet_size = devices
         self._mesh.neighbours.set_fleet_size(devices)
 
+    @property
+    def is_leaf(self) -> bool:
+        """Whether this device is wireless, and leaves the relaying to a wired neighbour."""
+        return self._mesh.neighbours.has_uplink()
+
     def limit_history(self) -> None:
         """Fetch no history except obstacles. Only for a program's node, which links to one device and tells it so."""
         self._mesh.act_as_program()

@@ -83,7 +83,7 @@ class Subscribers:
         """Pass on the messages of an event ahead of its commit. Return whether a callback got any."""
         batch = self._batch_for(site, event)
         waiting = self._uncommitted_topics
-        is_latest = event.header is not None and is_timely(event.header)
+        is_latest = event.is_direct or (event.header is not None and is_timely(event.header))
         if is_latest and not (waiting and any(message.topic in waiting for message in batch)):
             return self._call(batch, batch)
         self._uncommitted.append(batch)

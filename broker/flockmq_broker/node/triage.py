@@ -4,7 +4,7 @@
   delivered ahead of the commit, so that a model which they wake starts first. Even the sample of a distant observer may
   be news for a decision.
 - Unread telemetry, tracked obstacles and counts, and operations that have had their effect, are deferred to the tick
-  (`tick.py`).
+  (`tick.py`). A robot that steps steadily (`steps.py`) delivers telemetry at once, and so needs no tick for it.
 - Any other event needs a flush, which also delivers all that is deferred.
 """
 
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import Event
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.mesh.wire.bundle import Message
+    from flockmq_broker.node.steps import Steps
     from flockmq_broker.node.tick import Tick
     from flockmq_broker.node.turn_schedule import TurnSchedule
 
@@ -40,14 +41,20 @@ _TRACKER_OUTPUT: Final = 2
 _URGENT_CHANGES: Final = 3
 """The kind of event that holds obstacles that no track report has announced."""
 _OPERATIONS: Final = 4
+_FLEETING: Final = frozenset((_LATEST_VALUES, _OPERATIONS))
 
 
 class Triage:
     """Sorts the events of one node, and asks its schedule for an advance or a flush accordingly."""
 
-    def __init__(self, device: str, mesh: Mesh, schedule: TurnSchedule, tick: Tick) -> None:
+    def __init__(
+        self, device: str, mesh: Mesh, schedule: TurnSchedule, tick: Tick, steps: Steps
+    ) -> None:
         self._device, self._events, self._muting = device, mesh.events, mesh.muting
-        self._schedule, self.tick = schedule, tick
+        self._schedule, self.tick, self._steps = schedule, tick, steps
+        self._seconds = mesh.seconds
+        self._has_lasting = False
+        """Whether this turn has had more than latest values and operations, which leave nothing to store."""
         self.needs_commit = False
         """Whether a deferred event must not wait for the tick, but only for the commit."""
         self._classified: tuple[Event | None, int] = None, _OTHER
@@ -78,14 +85,19 @@ class Triage:
         return self._schedule.pauses or self.tick.is_flooded(time.monotonic_ns())
 
     def starts_model(self) -> bool:
-        """Return whether the next event is a neighbour's obstacle, or an own reading that is read here."""
-        event = self._events[0] if self._events else None
-        if not isinstance(event, DeliveryEvent) or event.header is None:
+        """Return whether a neighbour's obstacle is next, or an own reading that is read here is next or last."""
+        if not self._events:
             return False
-        if event.origin != self._device:
-            return event.header.lane == EVENTS_LANE and self._kind(event) == _URGENT_CHANGES
+        first, last = self._events[0], self._events[-1]
+        if isinstance(first, DeliveryEvent) and first.origin != self._device and first.header:
+            return first.header.lane == EVENTS_LANE and self._kind(first) == _URGENT_CHANGES
+        return self._is_own_reading(first) or (last is not first and self._is_own_reading(last))
+
+    def _is_own_reading(self, event: Event) -> bool:
         return (
-            self._kind(event) == _LATEST_VALUES
+            isinstance(event, DeliveryEvent)
+            and event.origin == self._device
+            and self._kind(event) == _LATEST_VALUES
             and any(classify(message.topic).name == "sensor" for message in event.messages)
             and self._is_read(event)
         )
@@ -98,6 +110,7 @@ class Triage:
             event = events[0]
             if not (isinstance(event, DeliveryEvent) and (kind := self._kind(event))):
                 break
+            self._has_lasting |= kind not in _FLEETING
             if not self._is_awaited(event, kind):
                 tick.defer(event)
             elif _may_precede_commit(event):
@@ -109,9 +122,14 @@ class Triage:
             events.popleft()
         return awaited
 
+    def try_wait(self, now_ns: int) -> bool:
+        """Return whether to defer a flush that nobody waits for until `tick.due_ns`."""
+        may_wait_long = self._steps.are_steady and not self._has_lasting
+        return self.tick.try_wait(now_ns, self._seconds.next_ns(now_ns) if may_wait_long else 0)
+
     def release(self) -> None:
         """Put all deferred events back into the mesh's queue, since the turn ends."""
-        self.needs_commit, self._classified = False, (None, _OTHER)
+        self.needs_commit, self._has_lasting, self._classified = False, False, (None, _OTHER)
         self.tick.release(self._events)
 
     def take_early(self) -> list[DeliveryEvent]:
@@ -132,7 +150,8 @@ class Triage:
         if kind == _URGENT_CHANGES:
             return True
         is_telemetry = event.header is not None and event.header.lane >> 1 == _TELEMETRY
-        if kind == _LATEST_VALUES and (not is_telemetry or event.origin == self._device):
+        may_wait = is_telemetry and event.origin != self._device and not self._steps.are_steady
+        if kind == _LATEST_VALUES and not may_wait:
             return True
         if kind == _OPERATIONS and any(message.qos for message in event.messages):
             return True
@@ -153,11 +172,12 @@ class Triage:
 def _may_precede_commit(event: Event) -> TypeGuard[DeliveryEvent]:
     """Return whether an event may be delivered before its commit.
 
-    That requires live messages of a stream at QoS 0 or 1, with no retained value, will or notice about clients.
+    That requires latest values, or live messages of a stream at QoS 0 or 1, with no retained value, will or notice
+    about clients.
     """
     if (
         not isinstance(event, DeliveryEvent)
-        or event.header is None
+        or (event.header is None and not event.is_direct)
         or event.rebuild
         or event.is_will
     ):
@@ -172,6 +192,8 @@ def _kind_of(event: Event) -> int:
     """Classify an event by its messages. Return _OTHER if the event needs a flush."""
     if not isinstance(event, DeliveryEvent) or event.rebuild:
         return _OTHER
+    if event.is_direct:
+        return _LATEST_VALUES
     if (header := event.header) is None:
         return _OPERATIONS if all(map(_is_operation, event.messages)) else _OTHER
     if header.lane & RELIABLE:

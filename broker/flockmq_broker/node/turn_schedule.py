@@ -6,6 +6,9 @@ import asyncio
 import math
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.node.steps import STEADY_MS
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -28,6 +31,7 @@ TURNS_MIN: Final = 32
 TURNS_MAX: Final = 8_192
 """The maximum number of turns to wait after batching pauses did not pay off. One trial per this many turns costs 2 % if
 a turn takes 0.1 ms."""
+_SOON_NS: Final = STEADY_MS * MS
 
 
 class TurnSchedule:
@@ -128,8 +132,9 @@ class TurnSchedule:
             self._timer = asyncio.get_running_loop().call_later(delay_s, self._wake)
 
     def wake_by(self, due_ns: int, now_ns: int) -> None:
-        """Call `on_timer` at `due_ns` at the latest. An earlier timer stays, since setting it again costs more."""
-        if self._timer is None or due_ns < self._timer_ns:
+        """Call `on_timer` at `due_ns`. To save work, an earlier timer stays until it is about to run in vain."""
+        is_in_vain = self._timer_ns < now_ns + _SOON_NS < due_ns
+        if self._timer is None or due_ns < self._timer_ns or is_in_vain:
             self.wake_at(due_ns, now_ns)
 
     def _wake(self) -> None:

@@ -2,10 +2,10 @@
 
 import pytest
 
-from flockmq_broker.mesh.clocks.ticks import TICK_NS
+from flockmq_broker.mesh.clocks.ticks import TICK_NS, Seconds
 from flockmq_broker.mesh.tables.write_barrier import WriteBarrier
 from flockmq_broker.node.subscribers import Subscribers
-from flockmq_broker.node.tick import BUSY_TURNS, FLOOD_TURNS, Tick, seconds_to_tick
+from flockmq_broker.node.tick import BUSY_TURNS, FLOOD_TURNS, Tick
 from tests.broker.node.deliveries import event
 
 
@@ -31,7 +31,17 @@ def test_node_is_busy_for_one_more_tick_and_flooded_only_in_this_one():
 
 @pytest.mark.parametrize(("period_s", "sleep_s"), [(0.15, 0.15), (0.21, 0.19)])
 def test_task_with_a_short_period_is_not_moved_to_the_tick(period_s, sleep_s):
-    assert seconds_to_tick(period_s, TICK_NS // 10) == sleep_s
+    assert Seconds(0).pause_s(period_s, TICK_NS // 10) == sleep_s
+
+
+@pytest.mark.parametrize(
+    ("period_s", "now_ms", "end_ms"),
+    [(1, 300, 1_300), (1, 303, 1_300), (1, 1_299, 2_300), (1, 1_000, 1_300), (5, 900, 5_300)],
+)
+def test_periodic_tasks_share_the_seconds_since_the_start_and_never_wait_longer(
+    period_s, now_ms, end_ms
+):
+    assert Seconds(290_000_000).pause_s(period_s, now_ms * 1_000_000) == (end_ms - now_ms) / 1_000
 
 
 def test_messages_that_waited_for_a_stalled_write_keep_their_batches():

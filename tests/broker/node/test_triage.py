@@ -9,7 +9,7 @@ import pytest
 from flockmq_broker.mesh.clocks.ticks import TICK_NS
 from flockmq_broker.mesh.limits import FLOODED_DEVICES_MAX
 from flockmq_broker.mesh.wire.expiry import with_expiry
-from flockmq_broker.node.tick import BUSY_TURNS, DEFERRED_MAX, seconds_to_tick
+from flockmq_broker.node.tick import BUSY_TURNS, DEFERRED_MAX
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
 from sim.device import NEVER_NS
@@ -51,7 +51,7 @@ async def row(tmp_path):
 @pytest.fixture
 async def busy(row):
     """The row just after a tick, before which all three nodes were busy."""
-    await asyncio.sleep(seconds_to_tick(0.2, time.monotonic_ns()))
+    await asyncio.sleep(row.b.seconds_to_tick(0.2))
     for _ in range(2 * BUSY_TURNS):
         await relay(row, UNREAD, b"0")
     await asyncio.sleep((-time.monotonic_ns() % TICK_NS) / 1e9 + 0.001)
@@ -196,7 +196,7 @@ async def test_small_fleet_sends_the_first_report_of_a_burst_before_the_next_is_
 async def test_busy_node_stores_a_report_at_the_tick_unless_it_is_acknowledged(tmp_path, qos):
     async with chain(tmp_path) as (node, *_):
         await asyncio.sleep(3.3)
-        await asyncio.sleep(seconds_to_tick(0.2, time.monotonic_ns()) + 0.001)
+        await asyncio.sleep(node.seconds_to_tick(0.2) + 0.001)
         node.operations.agent = report_with(node)
         for each in [0] * BUSY_TURNS + [qos]:
             node.ingress.client_publish(
@@ -273,7 +273,8 @@ async def test_lost_datagram_ends_the_mute_before_the_tick(row):
             row.a.datagrams.sender.receive(interest.data, None, time.monotonic_ns())
         await relay(row)
         if not is_lost:
-            row.b.datagrams.receive("a", air[-1].data, None)
+            row.b.datagrams.receiver.receive("a", air[-1].data, None, time.monotonic_ns())
+            row.b.datagrams.deliver()
         await asyncio.sleep(0.005)
 
     mutes = row.a._mesh._state.peers["b"].mutes
@@ -359,23 +360,3 @@ async def test_pausing_device_delivers_at_once_and_still_batches_its_commits(row
         row.b.send_now()
         await asyncio.sleep(0)
     assert row.steps == [own, "woken"] * 3
-
-
-@pytest.mark.parametrize(("now_ms", "sleep_ms"), [(0, 1_000), (3, 997), (99, 1_001)])
-async def test_periodic_task_stays_on_the_tick(now_ms, sleep_ms):
-    assert seconds_to_tick(1.0, now_ms * 1_000_000) == sleep_ms / 1_000
-
-
-async def test_own_report_of_a_pausing_device_ends_its_turn_without_being_asked(row):
-    row.b._schedule.pauses = True
-    row.b.publish_nowait(own := REPORT.replace("/a/", "/b/"), SCAN)
-    await asyncio.sleep(0.005)
-    assert own in row.steps
-
-
-async def test_failing_reader_is_a_defect_and_loses_no_message(row):
-    failures = [0]
-    row.b.demand.add_reader(lambda _: bool(failures and 1 / failures.pop()))
-    await relay(row, UNREAD)
-    assert UNREAD in row.steps
-    assert list(row.b.statistics().defects) == ["b asking readers"]

@@ -21,6 +21,7 @@ from flockmq_broker.mesh.wire.releases import RELEASE
 from flockmq_broker.mesh.wire.traffic_classes import timely_lifetime_ms
 from flockmq_broker.node.problems import NodeProblems
 from flockmq_broker.node.publisher import Publisher
+from flockmq_broker.node.steps import Steps
 from flockmq_broker.node.tick import Tick
 from flockmq_broker.node.triage import Triage
 from flockmq_broker.node.turn import FEW_MESSAGES, Turn
@@ -59,14 +60,15 @@ def turn_of(mesh, pipe, broker=None, commit=lambda *_, **__: True):
         is_stalled=False,
         uses_thread=True,
     )
+    steps = Steps(schedule.request)
     publisher = Publisher(
-        "a", mesh, NodeProblems("a"), None, (),
+        "a", mesh, NodeProblems("a"), None, (), steps,
         request_flush=schedule.request, request_send=schedule.request, request_sync=schedule.request,
     )  # fmt: skip
     broker = broker or Mock()
     publisher.serve(broker)
     parts = "a", mesh, links, broker, publisher, commits, schedule
-    return Turn(*parts, Triage("a", mesh, schedule, Tick()), Mock(), Mock(), ())
+    return Turn(*parts, Triage("a", mesh, schedule, Tick(), steps), Mock(), Mock(), ())
 
 
 @pytest.mark.virtual_time

@@ -89,9 +89,8 @@ async def test_broker_with_many_topics_looks_less_often(monkeypatch):
         raise asyncio.CancelledError
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
-    monkeypatch.setattr(time, "monotonic_ns", lambda: 0)  # pauses are rounded to this clock's ticks
     with pytest.raises(asyncio.CancelledError):
-        await SiteFilter(RetainedMap(), SimpleNamespace(site=""), clock, print).run()
+        await SiteFilter(RetainedMap(), SimpleNamespace(site=""), clock, print, float).run()
     assert pauses[0] >= 10
 
 

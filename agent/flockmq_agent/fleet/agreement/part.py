@@ -23,7 +23,6 @@ from flockmq_agent.core.problems.disagreement import disagreement
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.world.summaries.agreement import shared_values
 from flockmq_broker.api.errors import CallError, Refused
-from flockmq_broker.api.node import seconds_to_tick
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -51,7 +50,7 @@ class AgreementPart(Part):
     """Compares this device's world and settings with those of the others."""
 
     def __init__(self, context: PartContext) -> None:
-        self._world, self._calls = context.world, context.calls
+        self._node, self._world, self._calls = context.node, context.world, context.calls
         self._settings = context.parts.require(SettingsPart)
         self._recent: deque[str] = deque(maxlen=RECENT_DIGESTS)
         self._settings_due_s = 0.0
@@ -106,7 +105,7 @@ class AgreementPart(Part):
 
     async def _keep_checking(self) -> None:
         while True:
-            await asyncio.sleep(seconds_to_tick(CHECK_S, time.monotonic_ns()))
+            await asyncio.sleep(self._node.seconds_to_tick(CHECK_S))
             alive = set(self._world.snapshot().alive(time.monotonic_ns()))
             self._mismatches = {
                 key: at_s for key, at_s in self._mismatches.items() if key[0] in alive

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.limits import SENSORS_MAX
@@ -12,6 +11,7 @@ from flockmq_agent.core.parts.protocols import AnswersFloorQueries
 from flockmq_agent.fleet.interest.footprints import Box, slack_m
 from flockmq_agent.fleet.interest.surroundings import Surroundings, TopicNeeds
 from flockmq_agent.fleet.interest.urgent_reports import SAMPLE_MS, UrgencyCheck, sample_interval_ms
+from flockmq_broker.api.node import UseLinks
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
@@ -37,8 +37,9 @@ class FloorInterest:
         commands = [command.for_device(device) for command in config.command]
         model_requires = required_names(config.model.requires, device) if config.model else ()
         self._surroundings = Surroundings(context.world, commands, model_requires)
-        self._topic_needs = TopicNeeds({}, set(), {})
-        self._wants_twice = any(command.age_max_ms < ONCE_AGE_MS_MIN for command in commands)
+        self._topic_needs = TopicNeeds({}, set(), {}, {})
+        is_hurried = any(command.age_max_ms < ONCE_AGE_MS_MIN for command in commands)
+        self._use_links = UseLinks.ALWAYS if is_hurried else UseLinks.AFTER_LOSS
         self._reports_prefix = f"flock/v1/{site}/tracks/"
         self._sampled = [command.topic for command in commands]
         """The own topics that are sampled besides reports: commands, the result and the pose."""
@@ -48,6 +49,10 @@ class FloorInterest:
             )
         if pose := config.floor.pose_topic(site, device) if config.floor else "":
             self._sampled.append(pose)
+        self._is_in_team = bool(pose) and not commands
+        """Whether this is a robot for which a teammate's next report is as good as a lost one."""
+        if self._is_in_team and not config.rule:
+            self._node.steps.pose_topic = pose
         self._slack_m = slack_m(is_robot=bool(pose))
         self._urgency_checks: dict[str, UrgencyCheck] = {}
         self._zones: dict[str, list[tuple[Box, Polygon]]] = {}
@@ -72,10 +77,8 @@ class FloorInterest:
         elif now_ns - self._alone_ns > INTEREST_NS:
             self._surroundings.forget_silent(now_ns)
         knows_hall = now_ns - self._alone_ns > SAMPLE_MS * 1_000_000
-        before, self._topic_needs = (
-            self._topic_needs,
-            TopicNeeds({}, set(), {}),
-        )  # a defect must leave nothing muted
+        before = self._topic_needs
+        self._topic_needs = TopicNeeds({}, set(), {}, {})  # a defect must leave nothing muted
         self._topic_needs = self._surroundings.topic_needs(
             now_ns, self._parts.require(AnswersFloorQueries).queries(), knows_hall=knows_hall
         )
@@ -92,20 +95,30 @@ class FloorInterest:
             }
 
     def _renew_interests(self, until_ns: int) -> None:
-        """Renew the interests. Commands take both ways, since one that is lost may end a lease."""
-        node, interest = self._node, self._topic_needs
-        needed = [(origin, topic, self._wants_twice) for topic, origin in interest.needed.items()]
-        needed += [(origin, topic, True) for origin, topic in node.leased_topics.subscribed()]
+        """Renew the interests. Commands take both ways, since one that is lost may end a lease.
+
+        A leaf asks for no more of other robots than it must. Their reports go up once, and fan out on the cable.
+        """
+        node, needs = self._node, self._topic_needs
+        teammates = needs.teammates if self._is_in_team and not node.settings.is_leaf else {}
+        needed = [
+            (origin, topic, UseLinks.AFTER_OUTAGE if topic in teammates else self._use_links)
+            for topic, origin in needs.needed.items()
+        ]
+        needed += [(*command, UseLinks.ALWAYS) for command in node.leased_topics.subscribed()]
         self.without_room = {
             origin
-            for origin, topic, twice in needed
-            if origin != node.device
-            and not node.interests.add(origin, topic, until_ns, twice=twice)
+            for origin, topic, use_links in needed
+            if origin != node.device and not node.interests.add(origin, topic, until_ns, use_links)
         }
-        for topic, origin in islice(
-            interest.nearby.items(), max(NEARBY_INTERESTS_MAX - len(needed), 0)
-        ):
-            node.interests.add(origin, topic, until_ns)
+        others = [
+            (origin, topic, UseLinks.AFTER_OUTAGE)
+            for topic, origin in teammates.items()
+            if topic not in needs.needed
+        ]
+        others += [(origin, topic, UseLinks.AFTER_LOSS) for topic, origin in needs.nearby.items()]
+        for origin, topic, use_links in others[: max(NEARBY_INTERESTS_MAX - len(needed), 0)]:
+            node.interests.add(origin, topic, until_ns, use_links)
 
     def on_report(self, topic: str, origin: str) -> None:
         """Sample a report of this device, and follow a sudden move of any observer without delay."""

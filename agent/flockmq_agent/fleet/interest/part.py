@@ -83,4 +83,4 @@ class InterestPart(Part):
             if self._server is not None:
                 self._server.recheck_certificates()
             self._interest.renew()
-            await asyncio.sleep(RENEW_S)
+            await asyncio.sleep(self._context.node.seconds_to_tick(RENEW_S))

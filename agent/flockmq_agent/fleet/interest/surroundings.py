@@ -39,7 +39,9 @@ class TopicNeeds(NamedTuple):
     distant: set[str]
     """The topics of the reports whose samples suffice."""
     nearby: dict[str, str]
-    """By topic of the other reports of fixed observers: its origin. A robot's go up once, and fan out on the cable."""
+    """By topic of the other reports of fixed observers: its origin."""
+    teammates: dict[str, str]
+    """By topic of the reports of robots that are read, but not required: its origin. Some are also `needed`."""
 
 
 class _Place(NamedTuple):
@@ -152,23 +154,27 @@ class Surroundings:
             if device == world.device and sensor != POSE_REPORT and place.box
         }
         self._searches = list(self._searches_of(read, now_ns)) if knows_hall else []
-        interest = TopicNeeds(dict(self._required_topics()), set(), {})
+        interest = TopicNeeds(dict(self._required_topics()), set(), {}, {})
         own = world.floor_state.own_pose
         has_claims = bool(own and own.claim) or any(need.reads_claims for need in needs)
         for (device, sensor), place in places.items():
             if device == world.device or place.topic in interest.needed:
                 continue
-            if (
-                has_claims and sensor == POSE_REPORT
-            ):  # a robot may claim an object from any distance
+            # A robot may claim an object from any distance.
+            if has_claims and sensor == POSE_REPORT:
+                interest.teammates[place.topic] = device
                 continue
             box = place.box and place.box.widened(self._slack_m(device))
             is_bare = _is_bare_pose(sensor, place.kinds)
             if box is None or is_bare or not self._reads(place.frame, box, place.kinds):
                 interest.distant.add(place.topic)
-            elif sensor != POSE_REPORT and _touches(deciding, place.frame, box):
+                continue
+            is_of_robot = (device, POSE_REPORT) in places
+            if is_of_robot:
+                interest.teammates[place.topic] = device
+            if sensor != POSE_REPORT and _touches(deciding, place.frame, box):
                 interest.needed[place.topic] = device
-            elif (device, POSE_REPORT) not in places:
+            elif not is_of_robot:
                 interest.nearby[place.topic] = device
         return interest
 

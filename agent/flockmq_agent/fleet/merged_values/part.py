@@ -34,7 +34,6 @@ from flockmq_agent.operations.part import OperationsPart
 from flockmq_agent.world.kinds.obstacles import obstacle_list
 from flockmq_agent.world.kinds.registry import MERGED_KINDS, PREFIX
 from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.node import seconds_to_tick
 from flockmq_broker.api.topics import topic_matcher
 
 if TYPE_CHECKING:
@@ -185,7 +184,7 @@ class MergedValuesPart(Part):
         while True:
             self._compare()
             self._on_obstacle()
-            await asyncio.sleep(seconds_to_tick(COMPARE_S, time.monotonic_ns()))
+            await asyncio.sleep(self._node.seconds_to_tick(COMPARE_S))
 
     async def _serve_obstacles(self) -> None:
         while True:

@@ -36,7 +36,7 @@ from flockmq_agent.fleet.catch_up.part import POLL_S, CatchUpPart
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.stop_signal.permit import Permit
 from flockmq_agent.fleet.stop_signal.replica import StopReplica
-from flockmq_broker.api.node import LINK_TIMEOUT_MS, PROGRAM_PREFIX, seconds_to_tick
+from flockmq_broker.api.node import LINK_TIMEOUT_MS, PROGRAM_PREFIX
 from flockmq_broker.api.runtime import get_logger, uptime_ms, wait_for_event
 from flockmq_broker.api.topics import topic_names
 
@@ -254,7 +254,7 @@ class PermitKeeper(Part):
         while True:
             self._must_review.clear()
             self._check_for_freeze()
-            pause_s = seconds_to_tick(TICK_S, time.monotonic_ns())
+            pause_s = self._node.seconds_to_tick(TICK_S)
             if self._has_business:
                 await self._compare_with_neighbours()
                 self._review()

@@ -38,7 +38,6 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.stop_signal.keeper import PermitKeeper
 from flockmq_agent.fleet.stop_signal.motors import UNREPORTED, VALID_S, IdleMotors, MotorsReport
 from flockmq_agent.fleet.stop_signal.permit import NEW_BOARD, STOPPED_ALONE
-from flockmq_broker.api.node import seconds_to_tick
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
@@ -217,7 +216,7 @@ class StopSignalPart(Part):
 
     async def _repeat(self) -> None:
         while True:
-            await asyncio.sleep(seconds_to_tick(REPEAT_S, time.monotonic_ns()))
+            await asyncio.sleep(self._local_device.node.seconds_to_tick(REPEAT_S))
             self._emit(MotionEvent())
             self._local_device.publish_local(STOP_TOPIC, self._signal or {})
             if self._is_robot and self._state() != self._announced:  # a report has expired

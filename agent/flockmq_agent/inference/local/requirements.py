@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
 
 CHECK_S: Final = 0.25
-"""Interval at which the sources are checked between two runs, since no message announces that a source has expired."""
+"""How long after a run or a check the sources are checked again, since no message announces that one has expired."""
 FREQUENT: Final = 5
 MINUTE_S: Final = 60.0
 """This many stops within a minute are a problem, even if each is too short to be one, as for a command."""
@@ -84,12 +84,26 @@ class ModelRequirements:
         self._signalled = ""
         self._stops_began: deque[tuple[float, str]] = deque(maxlen=FREQUENT)
         """The time and the reason of the model's last stops."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_check_due = asyncio.Event()
 
     async def run(self) -> None:
         """Keep the stop signal up to date, until cancelled."""
-        while self._names or self._own:
-            self.check()
-            await asyncio.sleep(CHECK_S)
+        try:
+            while self._names or self._own:
+                self.check()
+                self._restart_timer()
+                await self._is_check_due.wait()
+        finally:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = None
+
+    def _restart_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._is_check_due.clear()
+        self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._is_check_due.set)
 
     def check(self) -> str:
         """Update the stop signal, and return why the model may give no result now; empty if it may."""
@@ -105,6 +119,8 @@ class ModelRequirements:
         """Return an input, marked as incomplete if it lacks a required source."""
         self._needs = tuple(filled.basis.moments) if filled.basis else ()
         lacks = self._verdict(self._missing_from(filled.basis) if filled.basis else self.missing())
+        if self._timer is not None:  # so frequent runs need no other wake-ups
+            self._restart_timer()
         return filled._replace(age=filled.age._replace(lacks=lacks)) if lacks else filled
 
     def problems(self, model: str) -> Iterator[ProblemFinding]:

@@ -140,9 +140,16 @@ class FloorSchedule:
         """When the timer decides, unless something else does first."""
         if self._postponed:
             self._examine_postponed()
+        return self.earliest_due_ns
+
+    @property
+    def earliest_due_ns(self) -> int:
+        """What `due_ns` is if the postponed changes are relevant. Unlike that, it examines none."""
         due_ns = max(self._decided_ns, self._received_ns + JITTER_NS) + FLOOR_PERIOD_NS
         if not self.has_commands and (self._period_ns <= MOVING_PERIOD_NS or self._stands()):
             due_ns = max(due_ns, self._overdue_ns())
+        if self._postponed:
+            due_ns = min(due_ns, self._postponed[0][0] + CHANGE_WAIT_NS)
         return int(min(due_ns, self._waiting_until_ns))
 
     def _examine_postponed(self) -> None:

@@ -60,5 +60,5 @@ class FloorTrigger:
         if self._timer is not None:
             self._timer.cancel()
         # A change can bring the schedule's timer forward, but never to less than this from its arrival.
-        delay_ns = min(self.schedule.due_ns - now_ns, CHANGE_WAIT_NS)
+        delay_ns = min(self.schedule.earliest_due_ns - now_ns, CHANGE_WAIT_NS)
         self._timer = asyncio.get_running_loop().call_later(delay_ns / 1e9, self._has_fired.set)

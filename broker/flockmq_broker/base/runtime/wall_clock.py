@@ -95,7 +95,7 @@ async def keep_wall_clock(mesh: Mesh, on_read: Callable[[], None]) -> None:
     """Pass the wall clock to a mesh regularly, until cancelled. `on_read` is called each time."""
     before_ms = suspended_ms()
     while True:
-        await asyncio.sleep(_READ_INTERVAL_S)
+        await asyncio.sleep(mesh.seconds.pause_s(_READ_INTERVAL_S, time.monotonic_ns()))
         total_ms = suspended_ms()
         set_wall_clock(mesh, max(0, total_ms - before_ms))
         before_ms = total_ms

@@ -194,14 +194,6 @@ class BundleValidator:
         except InvalidBundleError:  # the disk has damaged it
             return False
 
-    def has_valid_tag(self, header: Header, head: bytes, body: bytes) -> bool:
-        """Return whether a bundle's tag is valid, without blaming a neighbour or requesting a missing certificate."""
-        authenticator = self._authenticator
-        return (
-            authenticator is None
-            or authenticator.check_tag(header, covered_bytes(header, head), body) is None
-        )
-
     # Permissions.
 
     def check_permissions(
@@ -245,7 +237,7 @@ class BundleValidator:
         return result.allowed
 
     def may_publish(self, origin: str, topic: str, payload: bytes, rank: int) -> bool:
-        """Return whether a device may set this retained value; if not, count it unless it was withdrawn."""
+        """Return whether a device may publish a value without a bundle; if not, count it unless it was withdrawn."""
         authenticator = self._authenticator
         if authenticator is None or authenticator.may_publish(origin, topic, payload, rank):
             return True

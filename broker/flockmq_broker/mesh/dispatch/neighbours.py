@@ -132,6 +132,10 @@ class Neighbours:
         if self._state.fleet_size.update(devices):
             self._attachments.needs_review = True
 
+    def has_uplink(self) -> bool:
+        """Return whether this device leaves the relaying to a neighbour."""
+        return bool(self._attachments.uplinks)
+
     def watch_uplinks(self, on_overdue: Callable[[], None]) -> None:
         """Register a callback for whenever an uplink of this device fails to answer a ping in time."""
         self._attachments.overdue_watchers.append(on_overdue)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.clocks.ticks import nearest_tick_ns
+from flockmq_broker.mesh.clocks.ticks import Seconds
 from flockmq_broker.mesh.delivery import previews
 from flockmq_broker.mesh.delivery.jumps import give_up_holes
 from flockmq_broker.mesh.lifecycle.forgetting import forget_departed
@@ -112,8 +112,9 @@ class MeshTimers:
         self._tree, self._forwarder = tree, forwarder
         self._missing_values = missing_values
         self._digest_interval = DigestInterval()
+        self.seconds = Seconds(now_ns)
         self.next_digest_ns = now_ns + DIGEST_INTERVAL_MS * MS
-        self._next_housekeeping_ns = nearest_tick_ns(now_ns + HOUSEKEEPING_MS * MS)
+        self._next_housekeeping_ns = self.seconds.end_ns(HOUSEKEEPING_MS * MS, now_ns)
         self._next_forgetting_ns = 0
 
     def next_due_ns(self) -> int:
@@ -169,8 +170,7 @@ class MeshTimers:
                 peer.shared_frame.release(now_ns)
             self._grant(peer)
         self._attachments.handle_timer(now_ns)
-        if self._muting.arrivals.take_overdue(now_ns):
-            self._muting.needs_review = True
+        if self._muting.follow_overdue(now_ns):
             self._attachments.probe(now_ns)
         if now_ns >= self.next_digest_ns:
             self._schedule_digests(now_ns)
@@ -180,7 +180,7 @@ class MeshTimers:
         self._reconciler.on_timer(now_ns)
         self._unicast.resend_due(now_ns)
         if now_ns >= self._next_housekeeping_ns:
-            self._next_housekeeping_ns = nearest_tick_ns(now_ns + HOUSEKEEPING_MS * MS)
+            self._next_housekeeping_ns = self.seconds.end_ns(HOUSEKEEPING_MS * MS, now_ns)
             self._run_housekeeping(now_ns)
 
     def _grant(self, peer: Peer) -> None:
@@ -194,7 +194,11 @@ class MeshTimers:
         """Choose random neighbours to send a digest to."""
         state = self._state
         self._digest_interval.adapt(state.repair.gaps_from_digests, self._backlog.size_bytes)
-        self.next_digest_ns = now_ns + self._digest_interval.interval_ms * MS
+        interval_ms = self._digest_interval.interval_ms
+        if interval_ms < DIGEST_INTERVAL_MAX_MS:
+            self.next_digest_ns = now_ns + interval_ms * MS
+        else:  # nothing is missing, so they share the device's periodic wake-up
+            self.next_digest_ns = self.seconds.end_ns(interval_ms * MS, now_ns)
         names = sorted(name for name, peer in state.peers.items() if peer.established)
         for _ in range(min(self._digest_interval.fanout, len(names))):
             name = state.random.choice(names)

@@ -1,6 +1,6 @@
 """The wire format of datagrams: `u32 channel, u64 number, ciphertext`. The first twelve bytes are the nonce.
 
-A receiver sends interests, and an origin sends TIMED records, whole or in fragments. Each direction has
+A receiver sends interests, and an origin sends VALUES records, whole or in fragments. Each direction has
 its own key, and numbers that only rise, so nothing can be replayed or reflected. An overtaken datagram is dropped, too.
 """
 
@@ -13,13 +13,15 @@ from flockmq_broker.mesh.tables.interests import TOPICS_MAX
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 
 DATAGRAM_BYTES_MAX: Final = 8_192
-"""The maximum size of a datagram: seven packets, which all arrive about half of the time at 10 % loss. Longer bundles
+"""The maximum size of a datagram: seven packets, which all arrive about half of the time at 10 % loss. Longer records
 are sent only over the links."""
 UNFRAGMENTED_BYTES_MAX: Final = 1_232
 """The longest datagram that fits the smallest MTU of IPv6. Longer ones are sent as PART records, because many firewalls
 drop IP fragments."""
 OVERHEAD_BYTES: Final = 28
 """The bytes that the nonce and the authentication tag add to each datagram."""
+OUTAGE: Final = 4
+"""So many missing datagrams in a row are more than chance: at 10 % loss, one in 10,000 begins such a run."""
 _NONCE: Final = struct.Struct(">IQ")
 _INTEREST: Final = struct.Struct(">Q?")
 _NO_TOPIC: Final = 0
@@ -53,8 +55,8 @@ class Channel:
         self.device, self.number, self.address = device, number, address
         self._cipher = cipher
         self._sent = self._received = 0
-        self.has_missed = False
-        """Whether a gap in the sequence numbers has revealed a lost datagram. The channel's user resets this flag."""
+        self.missed = 0
+        """The number of datagrams that gaps in the sequence numbers have revealed as lost. The user resets this."""
 
     def seal(self, plaintext: bytes) -> Datagram:
         """Encrypt a plaintext into a datagram with the next sequence number."""
@@ -63,8 +65,8 @@ class Channel:
         return Datagram(self, nonce + self._cipher.encrypt(nonce, plaintext))
 
     def skip(self) -> None:
-        """Skip a sequence number, so that the other end notices a loss."""
-        self._sent += 1
+        """Skip some sequence numbers, so that the other end notices an outage."""
+        self._sent += OUTAGE
 
     def open(self, data: bytes, address: Address) -> bytes:
         """Return the plaintext of a datagram.
@@ -80,7 +82,8 @@ class Channel:
         plaintext = self._cipher.decrypt(data[: _NONCE.size], data[_NONCE.size :])
         if plaintext is None:
             raise InvalidFrameError("datagram not authentic")
-        self.has_missed = self.has_missed or 0 < self._received < number - 1
+        if self._received:
+            self.missed += number - self._received - 1
         self._received, self.address = number, address
         return plaintext
 
@@ -105,6 +108,8 @@ class Interest(NamedTuple):
     resets: bool
     """Whether the origin must discard its estimate of the receiver's clock, and start again from `sent_ns`."""
     topics: list[int]
+    takes_bundles: bool = False
+    """Only for 0.16.0: it reads bundles, and no VALUES records."""
 
 
 def encode_interest(interest: Interest) -> bytes:
@@ -123,4 +128,4 @@ def decode_interest(plaintext: bytes) -> Interest:
     sent_ns, resets = _INTEREST.unpack_from(plaintext)
     hashes: list[int] = list(struct.unpack_from(f">{count}Q", plaintext, _INTEREST.size))
     topics = [topic_hash for topic_hash in hashes if topic_hash != _NO_TOPIC]
-    return Interest(sent_ns, resets, topics)
+    return Interest(sent_ns, resets, topics, _NO_TOPIC in hashes)

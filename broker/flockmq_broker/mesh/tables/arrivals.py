@@ -10,6 +10,8 @@ OVERDUE_MS: Final = 250
 """The time after which a topic's next value is overdue, and the links carry the topic again. Track reports come at
 least every 200 ms, so the one at 400 ms uses the links, in time for a command whose inputs may be 500 ms old. Slower
 topics always use both datagrams and links."""
+OUTAGE_MS: Final = 450
+"""The same for a reader that may miss single values. That is three of ten a second, or one of a standing robot's."""
 DISTRUST_MS: Final = 5_000
 """How long a topic also uses the links after a lost or overdue datagram. From about 5 % loss on, it always does."""
 
@@ -22,10 +24,10 @@ class Arrivals:
         self._link_due_ns: dict[int, int] = {}
         self._distrusted_until_ns: dict[int, int] = {}
 
-    def on_datagram(self, key: int, now_ns: int) -> bool:
+    def on_datagram(self, key: int, now_ns: int, overdue_ms: int = OVERDUE_MS) -> bool:
         """Set a topic's next deadline after a value came as a datagram. Return whether it had no deadline before."""
         is_first = key not in self._datagram_due_ns
-        self._datagram_due_ns[key] = now_ns + OVERDUE_MS * MS
+        self._datagram_due_ns[key] = now_ns + overdue_ms * MS
         return is_first
 
     def on_link_copy(self, key: int, now_ns: int) -> bool:
@@ -49,8 +51,8 @@ class Arrivals:
         due = [*self._datagram_due_ns.values(), *self._link_due_ns.values()]
         return min(due) if due else None
 
-    def take_overdue(self, now_ns: int) -> bool:
-        """Stop expecting the values that are overdue, and return whether there were any."""
+    def take_overdue(self, now_ns: int) -> list[int]:
+        """Stop expecting the values that are overdue, and return their keys."""
         by_datagram = [key for key, due_ns in self._datagram_due_ns.items() if due_ns <= now_ns]
         for key in by_datagram:
             del self._datagram_due_ns[key]
@@ -58,7 +60,7 @@ class Arrivals:
         by_link = [key for key, due_ns in self._link_due_ns.items() if due_ns <= now_ns]
         for key in by_link:
             del self._link_due_ns[key]
-        return bool(by_datagram or by_link)
+        return by_datagram + by_link
 
     def end_distrust(self, now_ns: int) -> None:
         """Rely on datagrams again for the topics of which none was lost or overdue for DISTRUST_MS."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import Final
 
 from flockmq_broker.mesh.limits import MS
@@ -17,18 +18,28 @@ STALE_MS: Final = 3_000
 intervals, so an interest that is still being renewed is never evicted."""
 
 
+class UseLinks(Enum):
+    """When the links carry a topic too, although it comes as datagrams."""
+
+    ALWAYS = auto()
+    """For a reader that cannot wait until a loss is noticed."""
+    AFTER_LOSS = auto()
+    """For a while after any lost or overdue datagram."""
+    AFTER_OUTAGE = auto()
+    """Only after several in a row, for a reader to which the next value is as good as a lost one."""
+
+
 class Interests:
     """The expiry time of each interest, by origin and topic hash."""
 
     def __init__(self) -> None:
         self._until_ns: dict[str, dict[int, int]] = {}
-        self._twice: set[tuple[str, int]] = set()
+        self._use_links: dict[tuple[str, int], UseLinks] = {}
 
-    def add(self, origin: str, topic: str, until_ns: int, *, twice: bool = False) -> bool:
-        """Add or renew an interest. Return False if the table is full and has no stale entry to evict.
-
-        With `twice`, the values always take the links too, since the reader cannot wait until a loss is noticed.
-        """
+    def add(
+        self, origin: str, topic: str, until_ns: int, use_links: UseLinks = UseLinks.AFTER_LOSS
+    ) -> bool:
+        """Add or renew an interest. Return False if the table is full and has no stale entry to evict."""
         origins = self._until_ns
         if origin not in origins and len(origins) >= ORIGINS_MAX:
             ends_ns, stalest = min(
@@ -45,11 +56,7 @@ class Interests:
             if until_ns - ends_ns < STALE_MS * MS:
                 return False
             del topics[stalest_key]
-        topics[key] = until_ns
-        if twice:
-            self._twice.add((origin, key))
-        else:
-            self._twice.discard((origin, key))
+        topics[key], self._use_links[origin, key] = until_ns, use_links
         return True
 
     def expire(self, now_ns: int) -> None:
@@ -59,15 +66,22 @@ class Interests:
                 del topics[key]
             if not topics:
                 del self._until_ns[origin]
-        self._twice = {interest for interest in self._twice if self.has(interest[0], interest[1])}
+        self._use_links = {key: when for key, when in self._use_links.items() if self.has(*key)}
 
     def has(self, origin: str, topic_hash: int) -> bool:
         """Return whether this device subscribes to an origin's topic."""
         return topic_hash in self._until_ns.get(origin, ())
 
-    def wants_twice(self, origin: str, topic_hash: int) -> bool:
-        """Return whether a topic must come both as datagrams and over the links, even while no datagram is lost."""
-        return (origin, topic_hash) in self._twice
+    def use_links(self, origin: str, topic_hash: int) -> UseLinks:
+        """Return when a wanted topic must also come over the links."""
+        return self._use_links[origin, topic_hash]
+
+    def are_patient(self, origin: str) -> bool:
+        """Return whether all that is wanted from an origin may miss single values."""
+        return all(
+            self._use_links[origin, key] is UseLinks.AFTER_OUTAGE
+            for key in self._until_ns.get(origin, ())
+        )
 
     def origins(self) -> list[str]:
         """Return the devices to whose topics this device subscribes."""

@@ -3,6 +3,8 @@
 Bundles are numbered per lane within an incarnation, and finished early if they grow too large. The first bundle of a
 stream in an incarnation names the stream's previous position, so that receivers can close the old incarnation.
 
+Latest values that no link needs are collected in the same way, but get no number, header or tag.
+
 The pieces of a large message are finished over several turns, so that other lanes need not wait for all of them. Later
 messages of the same lane wait behind the large message. If a new incarnation begins meanwhile, the message restarts
 from its first piece, since receivers only join pieces of the same incarnation.
@@ -57,8 +59,11 @@ from flockmq_broker.mesh.wire.pieces import (
 )
 from flockmq_broker.mesh.wire.tags import with_tag
 from flockmq_broker.mesh.wire.traffic_classes import is_timely_lifetime
+from flockmq_broker.mesh.wire.values import LatestValues
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from flockmq_broker.mesh.clocks.clock import HybridClock
     from flockmq_broker.mesh.tables.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Stream
@@ -77,6 +82,8 @@ class FinishedBundle(NamedTuple):
     """How many pieces of the same large message follow."""
     may_sync_later: bool = False
     """Whether nobody waits for an acknowledgement of its messages."""
+    values: LatestValues | None = None
+    """The new latest values among its messages, which datagrams may carry too."""
 
 
 class _OpenBundle:
@@ -349,22 +356,33 @@ class BundleBuilder:
         return bundle
 
     def finish(
-        self, streams: dict[Stream, ReliableStream], now_ns: int, turn: int = 0
-    ) -> list[FinishedBundle]:
+        self,
+        streams: dict[Stream, ReliableStream],
+        now_ns: int,
+        turn: int,
+        needs_bundle: Callable[[list[Message], int], bool],
+    ) -> list[FinishedBundle | LatestValues]:
         """Finish all open bundles, but only a few pieces of large messages.
 
         The first bundle of a reliable stream names the stream's last position, which is looked up in `streams`. `turn`
-        is the number of this turn, for `unfinished_turn`.
+        is the number of this turn, for `unfinished_turn`. Values between two samples are returned as they are,
+        unless `needs_bundle` says otherwise for them and `now_ns`.
         """
         telemetry = self.open.get(_TELEMETRY_LANE)
         if telemetry is not None and telemetry.mark == FULL_FANOUT and self.sampler.skipped:
-            # Samples join a heartbeat's frame. Track reports do not: their many readers would get each one twice.
-            self.sampler.hurry_along(_TELEMETRY_LANE, now_ns)
+            # Samples join a heartbeat's frame. A track report does not while links carry it, or its many readers would
+            # get it twice.
+            self.sampler.hurry_along(
+                lambda each: (
+                    each.lane == _TELEMETRY_LANE or not needs_bundle([each.message], now_ns)
+                ),
+                now_ns,
+            )
             self.repeat_samples(now_ns)
         bundles = self.full
         bundles += self.open.items()
         self.full, self.open = [], {}
-        finished: list[FinishedBundle] = []
+        finished: list[FinishedBundle | LatestValues] = []
         blocked_lanes: set[int] = set()  # lanes in which a large message is not complete
         pieces_left = PIECES_TURN_MAX if now_ns >= self.piece_due_ns or not self._pauses else 0
         for lane, bundle in bundles:
@@ -379,6 +397,12 @@ class BundleBuilder:
                 if not pieces or pieces[-1].following:
                     self.full.append((lane, bundle))
                     blocked_lanes.add(lane)
+            elif (
+                bundle.mark == LIMITED_FANOUT
+                and not lane & RELIABLE
+                and not needs_bundle(bundle.messages, now_ns)
+            ):
+                finished.append(LatestValues(self.incarnation, bundle.messages, bundle.opened_ns))
             else:
                 finished.append(self._finish(lane, bundle, streams, now_ns))
         for _, bundle in self.full:
@@ -455,7 +479,11 @@ class BundleBuilder:
                 *with_tag(header, body, self._authenticator), body, expires_ns, 0
             )
         stored.is_hidden = bundle.age_ms > 0
-        return FinishedBundle(stored, bundle.delivered, 0, bundle.may_sync_later)
+        values = None
+        if bundle.opened_ns and not lane & RELIABLE:
+            new = [message for message in bundle.delivered if not message.flags & FLAG_RETAINED]
+            values = LatestValues(self.incarnation, new, published_ns)
+        return FinishedBundle(stored, bundle.delivered, 0, bundle.may_sync_later, values)
 
     def stop_pacing(self) -> None:
         """Finish large messages without pauses from now on."""

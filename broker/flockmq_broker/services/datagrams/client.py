@@ -3,6 +3,9 @@
 It asks the origin through the mesh where it is, and fetches keys there. It does so again while the channel is silent,
 since the origin may have restarted. The old keys stay in use until then. On failure: the links carry the same values,
 and `states` has the reason.
+
+While a robot's own poses come steadily (`node/steps.py`), its teammates' datagrams wake nobody, and each step reads
+them. Their senders date them, so a late read makes none look newer.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ import msgspec
 from flockmq_broker.base.errors import CallError, NotAdmitted, Refused
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.base.runtime.time_limits import wait_for_event
 from flockmq_broker.mesh.delivery.datagram_receiver import POLL_MS
 from flockmq_broker.services.datagrams.keys import fetch_keys
 from flockmq_broker.services.datagrams.server import SERVICE, DatagramOffer
@@ -59,9 +63,22 @@ class _Feed:
         if self._socket is not None and self._is_allowed():
             self._socket.send(datagram)
 
+    def set_waiting(self, *, waits: bool) -> None:
+        """Set whether datagrams wait for `read_waiting`, and wake nobody."""
+        if self._socket is not None:
+            self._socket.set_watched(is_watched=not waits)
+
+    def read_waiting(self) -> None:
+        if self._socket is not None and not self._socket.is_watched:
+            self._socket.read()
+
     def _receive(self, data: bytes, address: Address) -> None:
-        if self._is_allowed():
-            self._node.datagrams.receive(self._origin, data, address)
+        if self._socket is None or not self._is_allowed():
+            return
+        datagrams = self._node.datagrams
+        datagrams.receiver.receive(self._origin, data, address, time.monotonic_ns())
+        if self._socket.is_watched:  # otherwise a turn follows anyway
+            datagrams.deliver()
 
     def _is_allowed(self) -> bool:
         is_valid = self._certificate and not self._trust.is_revoked(self._certificate.serial)
@@ -78,7 +95,7 @@ class _Feed:
                 elif time.monotonic() >= retry_s:
                     self.why_not = await self._connect()
                     pause_s, retry_s = min(2 * pause_s, RETRY_S_MAX), time.monotonic() + pause_s
-                await asyncio.sleep(CHECK_S)
+                await asyncio.sleep(self._node.seconds_to_tick(CHECK_S))
         finally:
             self._close()
 
@@ -130,6 +147,7 @@ class DatagramClient:
         self._node, self._calls, self._trust = node, calls, tls.trust
         self._is_padded = tls.steady_kbit_s is not None
         self._feeds: dict[str, _Feed] = {}
+        self._has_no_steps = asyncio.Event()
 
     def states(self) -> dict[str, str]:
         """Return, for each wanted origin, why no datagrams come from it; empty if they do."""
@@ -139,14 +157,37 @@ class DatagramClient:
 
     async def run(self) -> None:
         """Follow the node's interests until cancelled."""
+        node = self._node
+        node.steps.watchers.append(self._follow_steps)
         try:
             while not self._is_padded:
-                await self._follow(self._node.interests.origins())
-                for interest in self._node.datagrams.receiver.due_interests(time.monotonic_ns()):
-                    self._feeds[interest.channel.device].send(interest)
-                await asyncio.sleep(POLL_MS / 1000 if self._feeds else CHECK_S)
+                await self._follow(node.interests.origins())
+                self._send_interests()
+                for origin, feed in self._feeds.items():
+                    feed.set_waiting(
+                        waits=node.steps.are_steady and node.interests.are_patient(origin)
+                    )
+                if self._feeds and not node.steps.are_steady:
+                    await asyncio.sleep(POLL_MS / 1000)
+                else:
+                    self._has_no_steps.clear()
+                    await wait_for_event(self._has_no_steps, node.seconds_to_tick(CHECK_S))
         finally:
+            node.steps.watchers.remove(self._follow_steps)
             await self._follow([])
+
+    def _follow_steps(self) -> None:
+        for feed in self._feeds.values():
+            feed.read_waiting()
+        if self._node.steps.are_steady:
+            self._send_interests()
+        else:
+            self._has_no_steps.set()
+
+    def _send_interests(self) -> None:
+        for interest in self._node.datagrams.receiver.due_interests(time.monotonic_ns()):
+            if feed := self._feeds.get(interest.channel.device):
+                feed.send(interest)
 
     async def _follow(self, origins: list[str]) -> None:
         feeds = self._feeds

@@ -69,7 +69,17 @@ class DatagramSocket:
             raise
         udp.settimeout(0)
         self.host: str = udp.getsockname()[0]
-        asyncio.get_running_loop().add_reader(udp, self._read)
+        self.is_watched = False
+        """Whether a datagram wakes the event loop. Otherwise it waits for `read`."""
+        self.set_watched(is_watched=True)
+
+    def set_watched(self, *, is_watched: bool) -> None:
+        """Set `is_watched`."""
+        if is_watched and not self.is_watched:
+            asyncio.get_running_loop().add_reader(self._socket, self.read)
+        elif self.is_watched and not is_watched:
+            asyncio.get_running_loop().remove_reader(self._socket)
+        self.is_watched = is_watched
 
     def send(self, datagram: Datagram) -> None:
         """Send a datagram, or lose it."""
@@ -82,10 +92,11 @@ class DatagramSocket:
 
     def close(self) -> None:
         """Close the socket."""
-        asyncio.get_running_loop().remove_reader(self._socket)
+        self.set_watched(is_watched=False)
         self._socket.close()
 
-    def _read(self) -> None:
+    def read(self) -> None:
+        """Pass on the datagrams that have arrived."""
         for _ in range(READS_MAX):
             try:
                 data, ancillary, _, peer = self._socket.recvmsg(

@@ -254,7 +254,7 @@ class Neighbourhood:
             if self._settings.kind != "static":
                 self._choose()
             await asyncio.sleep(CHOOSE_S_MIN)
-            await wait_for_event(self._changed, CHOOSE_S)
+            await wait_for_event(self._changed, self._node.seconds_to_tick(CHOOSE_S))
             self._changed.clear()
 
     def _follow_medium(self) -> None:
@@ -312,7 +312,7 @@ class Neighbourhood:
         while True:
             entry = self._next_to_measure()
             if entry is None:
-                await asyncio.sleep(MEASURE_S)
+                await asyncio.sleep(self._node.seconds_to_tick(MEASURE_S))
                 continue
             entry.measured_s = time.monotonic()
             rtt_ms = await self._round_trip_ms(entry.neighbour)

@@ -9,9 +9,18 @@ from hypothesis import strategies as st
 from flockmq_broker.mesh.delivery.datagram_receiver import SILENT_MS
 from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.forwarding.datagram_sender import CHANNELS_MAX, INTEREST_MS, DatagramSender
-from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.limits import BUNDLE_MESSAGES_MAX, CLOCK_MAX, MS
 from flockmq_broker.mesh.link.datagram_channel import Interest, encode_interest
-from flockmq_broker.mesh.tables.interests import ORIGINS_MAX, STALE_MS, TOPICS_MAX, Interests
+from flockmq_broker.mesh.tables.interests import (
+    ORIGINS_MAX,
+    STALE_MS,
+    TOPICS_MAX,
+    Interests,
+    UseLinks,
+)
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.message import Message
+from flockmq_broker.mesh.wire.values import EncodedValues
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
 from sim.datagrams import DatagramNetwork
@@ -43,12 +52,12 @@ def scan(network, count, **options):
         network.run(100)
 
 
-def record_of(network, name, topic="t"):
+def record_of(network, name, topic="t", *, is_old=False):
     """Return the record that a device would put into a datagram for a new message."""
     near, far = ends(99, "spy")
     sender = mesh(network, name).datagram_sender
     sender.add(near, network.now_ns)
-    interest = Interest(network.now_ns, False, mesh(network).interests.topics("a"))
+    interest = Interest(network.now_ns, False, mesh(network).interests.topics("a") + [0] * is_old)
     sender.receive(far.seal(encode_interest(interest)).data, None, network.now_ns)
     mesh(network, name).publish(topic, b"genuine", network.now_ns, Policy(lifetime_ms=500))
     mesh(network, name).finish_bundles(network.now_ns)
@@ -160,7 +169,8 @@ def test_datagram_from_the_future_is_dropped_and_resets_the_bound():
     assert len(network.payloads("c")) == 1
 
 
-def test_tags_permissions_and_the_name_of_the_origin_are_checked(tmp_path):
+@pytest.mark.parametrize("is_old", [False, True])
+def test_values_count_as_those_of_the_channels_origin_and_need_its_permission(tmp_path, is_old):
     identities, foreign = FleetIdentities(tmp_path, now_ms=WALL_MS), "flock/v1/town/tracks/b/eye"
     for name in "abc":
         identities.join(name)
@@ -169,18 +179,49 @@ def test_tags_permissions_and_the_name_of_the_origin_are_checked(tmp_path):
         topics=("t", foreign),
         make_authenticator=lambda name: identities.seals(name, TagStrength.MAC),
     )
-    mesh(network).interests.add("b", "t", NEVER_NS)
-    record = record_of(network, "a")
-    for wrong in (
-        record.replace(b"genuine", b"altered"),
-        record_of(network, "b"),
-        record_of(network, "a", foreign),
-    ):
-        inject(network, wrong)
-    inject(network, record)
+    mesh(network).interests.add("b", foreign, NEVER_NS)
+    for origin, topic in ("b", foreign), ("a", foreign), ("a", "t"):
+        record = record_of(network, origin, topic, is_old=is_old)
+        assert record[0] == (frame.TIMED if is_old else frame.VALUES)
+        inject(network, record)
     assert [(each[0], *each[2:4]) for each in network.devices["c"].received] == [
         ("a", "t", b"genuine")
     ]
+
+
+@pytest.mark.parametrize(
+    ("incarnation", "count", "fields", "is_refused"),
+    [
+        (1, 1, {}, False),
+        (0, 1, {}, True),
+        (1, BUNDLE_MESSAGES_MAX + 1, {}, True),
+        (1, 1, {"flags": 1}, True),
+        (1, 1, {"flags": 2}, True),
+        (1, 1, {"lifetime_ms": 0}, True),
+        (1, 1, {"lifetime_ms": 2**40}, True),
+        (1, 1, {"clock": CLOCK_MAX}, True),
+    ],
+)
+def test_record_beyond_the_limits_is_refused(incarnation, count, fields, is_refused):
+    network = row(is_cut=True)
+    plain = {"clock": 1, "flags": 0, "lifetime_ms": 500, "rank": 0, "topic": "t", "payload": b"x"}
+    values = [Message(**plain | {"payload": b"%d" % (at % 99)} | fields) for at in range(count)]
+    inject(network, EncodedValues(incarnation, values).record(network.now_ns))
+    assert mesh(network).datagram_receiver.refused == is_refused
+    assert bool(network.payloads("c")) is not is_refused
+
+
+def test_values_of_one_turn_share_a_datagram_that_has_only_the_wanted_ones():
+    network = row(is_cut=True, topics=("t", "u"))
+    network.datagrams.clear()
+    for topic, size in ("t", 10), ("unwanted", 900), ("u", 10):
+        payload = Random(0).randbytes(size)
+        mesh(network, "a").publish(topic, payload, network.now_ns, Policy(lifetime_ms=500))
+    network.turn("a")
+    ((_, data),) = network.datagrams
+    network.run(50)
+    assert len(data) < 200
+    assert [each[2] for each in network.devices["c"].received] == ["t", "u"]
 
 
 def test_only_a_new_authentic_subscription_gets_an_answer_and_moves_the_address():
@@ -248,10 +289,14 @@ def test_stalest_subscription_is_evicted_for_a_new_one():
 
 
 @pytest.mark.slow
-@given(st.binary(max_size=80), st.sampled_from(["t", "flock/v1/town/tracks/a/eye"]))
-def test_no_plaintext_of_a_member_raises(noise, topic):
+@given(
+    st.binary(max_size=80),
+    st.sampled_from(["t", "flock/v1/town/tracks/a/eye", "compressed" * 30]),
+    st.booleans(),
+)
+def test_no_plaintext_of_a_member_raises(noise, topic, is_old):
     network = row(topics=(topic,))
-    record = record_of(network, "a", topic)
+    record = record_of(network, "a", topic, is_old=is_old)
     for at in range(len(record)):
         inject(network, record[:at] + noise[:2] + record[at + len(noise[:2]) :])
     inject(network, noise)
@@ -271,18 +316,34 @@ def test_long_value_travels_in_datagrams_that_need_no_ip_fragments():
     assert max(len(data) for _, data in network.datagrams) == 1_232
 
 
-def once(**options):
+def once(use_links=UseLinks.AFTER_LOSS):
     """Return a row in which c has had time to mute a sampled topic in which it has an interest."""
     network = row(topics=())
-    mesh(network).interests.add("a", "t", NEVER_NS, **options)
+    mesh(network).interests.add("a", "t", NEVER_NS, use_links)
     mesh(network, "a").sample("t", 2_000)
     scan(network, 40, lifetime_ms=2_500)
     return network
 
 
-@pytest.mark.parametrize("twice", [False, True])
-def test_value_that_comes_as_a_datagram_takes_no_link_unless_it_is_wanted_twice(twice):
-    assert mesh(once(twice=twice)).muting.is_muted("a", "t") is not twice
+@pytest.mark.parametrize("use_links", UseLinks)
+def test_value_that_comes_as_a_datagram_needs_no_bundle_unless_it_is_wanted_twice(use_links):
+    network = once(use_links)
+    scan(network, 20, lifetime_ms=2_500)
+    origin = mesh(network, "a")._state.origin
+    before = origin.last_position(4)[1]
+    scan(network, 20, lifetime_ms=2_500)
+    assert origin.last_position(4)[1] - before == (20 if use_links is UseLinks.ALWAYS else 1)
+    assert network.payloads("c")[-30:] == network.payloads("a")[-30:]
+
+
+@pytest.mark.parametrize(("lost", "is_muted"), [(3, True), (4, False)])
+def test_patient_reader_asks_the_links_only_after_an_outage(lost, is_muted):
+    network = once(UseLinks.AFTER_OUTAGE)
+    network.air.loss = 1
+    scan(network, lost, lifetime_ms=2_500)
+    network.air.loss = 0
+    scan(network, 2, lifetime_ms=2_500)
+    assert bool(mesh(network).muting.muted) is is_muted
 
 
 def test_one_lost_datagram_makes_a_topic_take_both_ways_for_a_while():
@@ -293,8 +354,9 @@ def test_one_lost_datagram_makes_a_topic_take_both_ways_for_a_while():
         assert bool(mesh(network).muting.muted) is is_muted
 
 
-def test_values_that_are_too_long_for_a_datagram_take_the_links_again():
-    network, crowd = once(), Random(0).randbytes(9_000)
+@pytest.mark.parametrize("use_links", UseLinks)
+def test_values_that_are_too_long_for_a_datagram_take_the_links_again(use_links):
+    network, crowd = once(use_links), Random(0).randbytes(9_000)
     for payload in (crowd, b"few") * 10:
         network.publish("a", "t", payload, lifetime_ms=2_500)
         network.run(100)

@@ -13,7 +13,7 @@ def test_value_is_overdue_once_after_the_last_datagram_or_link_copy():
         timers = [arrive(arrivals, key, now_ns) for key, now_ns in ((1, 0), (1, 10), (2, 20))]
         assert (timers, arrivals.next_ns()) == ([True, False, True], DUE_NS + 10)
         overdue = [arrivals.take_overdue(DUE_NS + late_ns) for late_ns in (9, 10, 11)]
-        assert (overdue, arrivals.next_ns()) == ([False, True, False], DUE_NS + 20)
+        assert (overdue, arrivals.next_ns()) == ([[], [1], []], DUE_NS + 20)
 
 
 def test_copies_from_a_link_are_not_awaited_while_datagrams_arrive():

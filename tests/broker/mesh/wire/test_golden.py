@@ -270,10 +270,15 @@ def test_datagrams_match_the_documented_format():
     golden = json.loads((DIRECTORY / "datagrams.json").read_text())
     secret = bytes.fromhex(golden["secret"])
     record = bytes.fromhex(json.loads((DIRECTORY / "timed.json").read_text())["frame"])[5:]
+    values = struct.pack(">QIB", 123_456_789, 7, 0)
+    values += (
+        b"\x91\x96\xce\0\1\0\0\0\xcd\1\xf4\0\xa3a/b\xc4\1x"  # [[1 << 16, 0, 500, 0, "a/b", b"x"]]
+    )
     for name, key, number, plain in (
         ("wish", secret[36:], 1, struct.pack(">QBQ", 123_456_789, 0, hash_of("a/b"))),
         ("answer", secret[4:36], 1, b""),
         ("value", secret[4:36], 2, record),
+        ("values", secret[4:36], 3, struct.pack(">BI", 37, len(values)) + values),
     ):
         nonce = secret[:4] + number.to_bytes(8, "big")
         assert (nonce + ChaCha20Poly1305(key).encrypt(nonce, plain, None)).hex() == golden[name]

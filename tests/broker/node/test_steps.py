@@ -1,0 +1,84 @@
+"""While a robot's poses come steadily, only what lasts causes a flush."""
+
+import asyncio
+import time
+
+import pytest
+
+from flockmq_broker.node.steps import STEADY_MS
+from tests.broker.node.fleet import chain
+
+pytestmark = pytest.mark.virtual_time
+
+POSE = "flock/v1/home/sensor/a/pose"
+OBSTACLE = "flock/v1/home/obstacle/b/person"
+
+
+class Robot:
+    """A node that publishes poses, and the times of its commits."""
+
+    def __init__(self, node):
+        self.node, self.commits_s, commit = node, [], node._commits.commit
+        node.steps.pose_topic = POSE
+        node._commits.commit = lambda *what, **how: (
+            self.commits_s.append(time.monotonic()) or commit(*what, **how)
+        )
+
+    async def step(self, count, period_s=0.1):
+        for _ in range(count):
+            self.node.publish_nowait(POSE, b"{}")
+            await asyncio.sleep(period_s)
+
+
+@pytest.fixture
+async def nodes(tmp_path):
+    async with chain(tmp_path) as (a, b, _):
+        await asyncio.sleep(3.3)
+        yield Robot(a), b
+
+
+async def test_steady_steps_share_a_flush_each_second(nodes):
+    robot, _ = nodes
+    await robot.step(3)
+    robot.commits_s.clear()
+    await robot.step(30)
+    assert len(robot.commits_s) == 3
+
+
+async def test_slow_poses_are_not_waited_for(nodes):
+    robot, _ = nodes
+    calls = []
+    robot.node.steps.watchers.append(lambda: calls.append(time.monotonic()))
+    await robot.step(5, 0.2)
+    assert calls == []
+
+
+async def test_what_has_waited_is_done_when_a_pose_is_late(nodes):
+    robot, _ = nodes
+    steps, steadiness = robot.node.steps, []
+    steps.watchers.append(lambda: steadiness.append(steps.are_steady))
+    await robot.step(3)
+    robot.commits_s.clear()
+    await asyncio.sleep(STEADY_MS / 1000 - 0.1 + 0.002)
+    assert steadiness == [True, True, False]
+    assert robot.commits_s
+
+
+async def test_obstacle_and_heartbeat_wait_for_no_step_and_the_obstacle_is_stored_soon(nodes):
+    robot, neighbour = nodes
+    topics = []
+    robot.node.subscribe(
+        lambda batch: topics.extend(each.topic for each in batch), takes_samples=True
+    )
+    await robot.step(3)
+    for _ in range(5):  # at most one of these meets the flush of a second
+        await robot.step(1, 0.01)
+        topics.clear(), robot.commits_s.clear()
+        neighbour.publish_nowait(OBSTACLE, b'{"ttl_ms":2000}')
+        neighbour.publish_nowait(heartbeat := "flock/v1/home/heartbeat/b", b"{}")
+        await asyncio.sleep(0.01)
+        assert sorted(topics) == [heartbeat, OBSTACLE]
+        await asyncio.sleep(0.08)
+        await robot.step(1, 0.03)
+        assert robot.commits_s
+        await asyncio.sleep(0.07)
