@@ -79,7 +79,8 @@ def pub(
 ) -> None:
     """Publish a message, and wait until the device has accepted it.
 
-    QoS 0 has no acknowledgement, so the default is QoS 1.
+    QoS 0 has no acknowledgement, so the default is QoS 1. With --lines, each line then waits until the previous one is
+    stored, and the first refused line ends the command. For thousands of lines, --qos 0 is much faster.
     """
     from flockmq.cli.commands.pub.pub import Repetition, check_topic, content_of
     from flockmq.cli.commands.pub.pub import pub as do_pub
