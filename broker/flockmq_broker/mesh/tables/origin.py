@@ -370,14 +370,8 @@ class BundleBuilder:
         """
         telemetry = self.open.get(_TELEMETRY_LANE)
         if telemetry is not None and telemetry.mark == FULL_FANOUT and self.sampler.skipped:
-            # Samples join a heartbeat's frame. A track report does not while links carry it, or its many readers would
-            # get it twice.
-            self.sampler.hurry_along(
-                lambda each: (
-                    each.lane == _TELEMETRY_LANE or not needs_bundle([each.message], now_ns)
-                ),
-                now_ns,
-            )
+            # Samples join a heartbeat's frame. Track reports do not: their many readers would get each one twice.
+            self.sampler.hurry_along(_TELEMETRY_LANE, now_ns)
             self.repeat_samples(now_ns)
         bundles = self.full
         bundles += self.open.items()

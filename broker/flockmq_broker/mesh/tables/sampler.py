@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_broker.mesh.limits import MS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from flockmq_broker.mesh.wire.bundle import Message
 
 PAUSE_MS: Final = 750
@@ -74,9 +72,9 @@ class Sampler:
         for topic in list(self.skipped):
             self.hurry(topic)
 
-    def hurry_along(self, may_join: Callable[[Skipped], bool], now_ns: int) -> None:
-        """Schedule some samples that are due soon, but none before half of its interval has passed."""
-        for name in [name for name, each in self.skipped.items() if may_join(each)]:
+    def hurry_along(self, lane: int, now_ns: int) -> None:
+        """Schedule a lane's samples that are due soon, but none before half of its interval has passed."""
+        for name in [name for name, each in self.skipped.items() if each.lane == lane]:
             topic = self._topics[name]
             least_ms = max(topic.interval_ms - ALONG_MS, topic.interval_ms // 2)
             if now_ns - topic.sampled_ns >= least_ms * MS:

@@ -65,7 +65,7 @@ def test_shorter_interval_makes_the_next_message_a_sample(interval_ms, expected)
 def test_sample_that_is_due_soon_joins_a_frame_of_its_lane(interval_ms, lane, at_ms, joins):
     sampler = sampling(interval_ms)
     samples(sampler, range(0, at_ms, 100))
-    sampler.hurry_along(lambda each: each.lane == lane, at_ms * MS)
+    sampler.hurry_along(lane, at_ms * MS)
     assert bool(sampler.take_due(at_ms * MS)) == joins
 
 
