@@ -206,6 +206,7 @@ def main() -> None:
     parser.add_argument("--compare", action="store_true", help="score both versions in new yards")
     is_comparing = parser.parse_args().compare
     torch.manual_seed(1)
+    torch.set_num_threads(1)  # on a busy machine, several threads mostly wait for each other
     with ProcessPoolExecutor() as pool:
         if is_comparing:
             for version in 2, 1:
