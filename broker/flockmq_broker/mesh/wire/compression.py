@@ -6,7 +6,7 @@ forward, log and store the compressed bytes, and the delivering device decompres
 a tenth or a fifth, in 10 us to compress and 3 us to decompress (measured). zlib reaches two thirds of that size in 44
 and 27 us.
 
-Layout: u32 length of the body, big-endian, then one LZ4 block without frame or dictionary.
+Layout: u32 length of the body, big-endian, then one LZ4 block without frame. Only `values.py` uses a dictionary.
 
 Input is untrusted: before anything is allocated, the length is checked against BODY_BYTES_MAX and
 COMPRESSION_RATIO_MAX.
@@ -30,16 +30,16 @@ class DecompressionError(ValueError):
     """Raised when bytes do not hold a compressed body."""
 
 
-def compress(body: bytes) -> bytes | None:
+def compress(body: bytes, dictionary: bytes = b"") -> bytes | None:
     """Compress a body of at least COMPRESS_BYTES_MIN. Returns None if it should be sent as it is."""
-    block: bytes = lz4.block.compress(body, store_size=False)
+    block: bytes = lz4.block.compress(body, store_size=False, dict=dictionary)
     size_bytes = _LENGTH.size + len(block)
     if not len(body) // COMPRESSION_RATIO_MAX <= size_bytes <= len(body) * 3 // 4:
         return None
     return _LENGTH.pack(len(body)) + block
 
 
-def decompress(data: bytes) -> bytes:
+def decompress(data: bytes, dictionary: bytes = b"") -> bytes:
     """Decompress a body.
 
     Raises:
@@ -52,7 +52,7 @@ def decompress(data: bytes) -> bytes:
         raise DecompressionError(f"compressed body of {length} bytes is over the limits")
     try:
         body: bytes = lz4.block.decompress(
-            memoryview(data)[_LENGTH.size :], uncompressed_size=length
+            memoryview(data)[_LENGTH.size :], uncompressed_size=length, dict=dictionary
         )
     except (lz4.block.LZ4BlockError, MemoryError) as error:
         raise DecompressionError(f"compressed body is damaged: {error}") from None

@@ -25,6 +25,14 @@ from flockmq_broker.mesh.wire.message import (
     encode_messages,
 )
 
+DICTIONARY: Final = (
+    b'"state":"hidden","age_ms":0,"obstacle":"camera-track-1","detected_at":[0.0,0.0],"expected_at":[0.0,0.0]},'
+    b'"covers":{"outline":[[0.0,0.0]],"is_nominal":true},"kinds":["person"]}'
+    b'flock/v1/swarm/tracks/r1/pose-of-this-device{"frame":"map","ttl_ms":2000,"period_ms":220,"tracks":[{"object":"0-'
+    b'","kind":"rover","position":[0.0,0.0],"velocity":[0.0,0.0],"variance":[0.02,0.0,0.02,0.25]}],"delay_ms":0.0,'
+    b'"pose":[0.0,0.0,0.0],"claim":{"object":"","turn":0,"distance_m":0.0},"fields":{"speed_mps":0.0}}'
+)
+"""The LZ4 dictionary: the topic and the fields of track reports. It halves a pose, and is part of the protocol."""
 _HEAD: Final = struct.Struct(">QI?")
 _IS_DURABLE: Final = FLAG_RETAINED | 3 << QOS_SHIFT
 
@@ -43,7 +51,7 @@ class EncodedValues:
 
     def __init__(self, incarnation: int, messages: list[Message]) -> None:
         body = encode_messages(messages)
-        compressed = compress(body) if len(body) >= COMPRESS_BYTES_MIN else None
+        compressed = compress(body, DICTIONARY) if len(body) >= COMPRESS_BYTES_MIN else None
         self._incarnation, self._is_compressed = incarnation, compressed is not None
         self._body = compressed or body
 
@@ -62,7 +70,7 @@ def decode_values(data: bytes) -> LatestValues:
     try:
         sent_ns, incarnation, is_compressed = _HEAD.unpack_from(data)
         body = data[_HEAD.size :]
-        messages = decode_messages(decompress(body) if is_compressed else body)
+        messages = decode_messages(decompress(body, DICTIONARY) if is_compressed else body)
     except (struct.error, ValueError, RecursionError) as error:
         raise InvalidFrameError(f"latest values do not decode: {error}") from None
     if not incarnation or len(messages) > BUNDLE_MESSAGES_MAX:

@@ -10,7 +10,7 @@ from flockmq_broker.mesh.delivery.datagram_receiver import SILENT_MS
 from flockmq_broker.mesh.dispatch.publish_options import Policy
 from flockmq_broker.mesh.forwarding.datagram_sender import CHANNELS_MAX, INTEREST_MS, DatagramSender
 from flockmq_broker.mesh.limits import BUNDLE_MESSAGES_MAX, CLOCK_MAX, MS
-from flockmq_broker.mesh.link.datagram_channel import Interest, encode_interest
+from flockmq_broker.mesh.link.datagram_channel import OVERHEAD_BYTES, Interest, encode_interest
 from flockmq_broker.mesh.tables.interests import (
     ORIGINS_MAX,
     STALE_MS,
@@ -209,6 +209,20 @@ def test_record_beyond_the_limits_is_refused(incarnation, count, fields, is_refu
     inject(network, EncodedValues(incarnation, values).record(network.now_ns))
     assert mesh(network).datagram_receiver.refused == is_refused
     assert bool(network.payloads("c")) is not is_refused
+
+
+def test_pose_report_shrinks_to_half():
+    topic = "flock/v1/yard/tracks/a/pose-of-this-device"
+    report = (
+        b'{"frame":"map","ttl_ms":2000,"period_ms":220,"tracks":[{"object":"0-hdmwuk","kind":"rover","position":'
+        b'[-2.77,-4.06],"velocity":[0.41,-0.12],"variance":[0.02,0.0,0.02,0.25]}],"delay_ms":0.3,"pose":[-2.77,-4.06,1.617]}'
+    )
+    network = row(is_cut=True, topics=(topic,))
+    network.publish("a", topic, report, lifetime_ms=1_999)
+    _, data = network.datagrams[-1]
+    network.run(50)
+    assert network.payloads("c") == [report]
+    assert len(data) - OVERHEAD_BYTES < 0.55 * (len(topic) + len(report))
 
 
 def test_values_of_one_turn_share_a_datagram_that_has_only_the_wanted_ones():
