@@ -36,7 +36,7 @@ class DatagramNetwork(Network):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self.air = PathConditions()
         """The latency, loss and duplication of datagrams."""
-        self.unreachable: set[tuple[str, ...]] = set()
+        self.unreachable: set[tuple[str, str]] = set()
         """The senders and receivers between which all datagrams are lost."""
         self.datagrams: list[tuple[str, bytes]] = []
         """The sender and bytes of each datagram so far."""

@@ -171,7 +171,7 @@ class TeamRun:
             for receiver in list(sender.receivers.values()):
                 sender.remove(receiver.channel)
         elif fault == "direct path dies":
-            for pair in permutations((robot, other)):
+            for pair in (robot, other), (other, robot):
                 network.unreachable.add(pair)
                 network.clog(*pair, network.now_ns + 4_000 * MS)
         else:
