@@ -94,16 +94,23 @@ class MergedValuesPart(Part):
         self._is_running = False
 
     def current(self, topic_filter: str) -> CurrentValues:
-        if (empty := _empty_payload(topic_filter)) and not self._node.ingress.retained_entry(
-            topic_filter
-        ):
-            yield topic_filter, empty, 0
+        if _empty_payload(topic_filter) and not self._node.ingress.retained_entry(topic_filter):
+            yield topic_filter, _encode(self._value_of(topic_filter)), 0
         if topic_filter.startswith("local/") and topic_matcher(topic_filter)(OBSTACLES_TOPIC):
             payload = obstacle_list(self._world.snapshot())
             if payload != self._obstacles:
                 self._obstacles = b""  # subscribers differ, so all get the next list
             if payload != b"[]" or topic_filter == OBSTACLES_TOPIC:
                 yield OBSTACLES_TOPIC, payload, 0
+
+    def _value_of(self, topic: str) -> object:
+        """Return a topic's value in the world. It is empty, or not published yet, as while the device starts."""
+        world = self._world.snapshot()
+        if topic == AGENTS_TOPIC:
+            return _by_path(world.agents(time.monotonic_ns()))
+        parent, _, name = topic.rpartition("/")
+        kind = _KINDS[parent]
+        return getattr(world, kind.field).get(name, kind.empty)
 
     def _on_replica(self, kind: SharedKind, message: Delivered, _: object) -> None:
         if message.topic.rpartition("/")[2] not in kind.unlisted:
@@ -160,7 +167,7 @@ class MergedValuesPart(Part):
 
     def _publish_changes(self, world: Snapshot, agents: Mapping[tuple[str, str], str]) -> None:
         if agents != self._published_agents:
-            self._publish(AGENTS_TOPIC, {"/".join(key): state for key, state in agents.items()})
+            self._publish(AGENTS_TOPIC, _by_path(agents))
             self._published_agents = agents
         for parent, kind in _KINDS.items():
             published, values = self._published[parent], getattr(world, kind.field).copy()
@@ -198,6 +205,11 @@ class MergedValuesPart(Part):
                     self._node.publish_nowait(OBSTACLES_TOPIC, payload)
                     self._obstacles = payload
                 await asyncio.sleep(OBSTACLES_S)
+
+
+def _by_path(agents: Mapping[tuple[str, str], str]) -> dict[str, str]:
+    """Return the states of agents by `device/agent`."""
+    return {"/".join(key): state for key, state in agents.items()}
 
 
 def _empty_payload(topic: str) -> bytes:
