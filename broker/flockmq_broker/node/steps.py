@@ -1,8 +1,8 @@
 """Follows a robot's *steps*, each of which begins with its own pose.
 
-While the poses come steadily, the device wakes for them anyway, and its model decides at no other time. So work that
-only the model waits for is left to the next step, instead of waking the device: the neighbours' latest values stay in
-their sockets (`services/datagrams/client.py`), and turns that have nothing to store share one flush (`tick.py`).
+While the poses come steadily, the device wakes for them anyway, and changes of the map wait for the next one. So
+other work is left to the next step too, instead of waking the device: the teammates' latest values stay in their
+sockets (`services/datagrams/client.py`), and turns that have nothing to store share one flush (`tick.py`).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 STEADY_MS: Final = 150
 """The longest time between steady poses, and so the longest that anything waits for one. It is the period of ten poses
-a second with their jitter, and no longer than a model waits for its pose anyway."""
+a second with their jitter."""
 
 
 class Steps:

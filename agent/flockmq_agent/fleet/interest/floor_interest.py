@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 ONCE_AGE_MS_MIN: Final = 500
 """A command with a shorter `age_max_ms` cannot wait until lost datagrams are noticed, so its inputs take both ways."""
+PATIENT_AGE_MS_MIN: Final = 1_000
+"""A model with a shorter `state_age_max_ms` cannot wait until the links take over after several lost datagrams."""
 NEARBY_INTERESTS_MAX: Final = 32
 """Reports that decide nothing are requested up to this total, so half of the table stays free for decisions."""
 INTEREST_NS: Final = 5_000_000_000
@@ -49,9 +51,10 @@ class FloorInterest:
             )
         if pose := config.floor.pose_topic(site, device) if config.floor else "":
             self._sampled.append(pose)
-        self._is_in_team = bool(pose) and not commands
+        is_patient = config.model is None or config.model.state_age_max_ms >= PATIENT_AGE_MS_MIN
+        self._is_in_team = bool(pose) and is_patient and not (commands or config.rule)
         """Whether this is a robot for which a teammate's next report is as good as a lost one."""
-        if self._is_in_team and not config.rule:
+        if self._is_in_team:
             self._node.steps.pose_topic = pose
         self._slack_m = slack_m(is_robot=bool(pose))
         self._urgency_checks: dict[str, UrgencyCheck] = {}
@@ -101,24 +104,26 @@ class FloorInterest:
         """
         node, needs = self._node, self._topic_needs
         teammates = needs.teammates if self._is_in_team and not node.settings.is_leaf else {}
-        needed = [
-            (origin, topic, UseLinks.AFTER_OUTAGE if topic in teammates else self._use_links)
-            for topic, origin in needs.needed.items()
-        ]
+
+        def use_links(topic: str) -> UseLinks:
+            may_miss = topic in teammates and not node.demand.has_subscribers(topic)
+            return UseLinks.AFTER_OUTAGE if may_miss else self._use_links
+
+        needed = [(origin, topic, use_links(topic)) for topic, origin in needs.needed.items()]
         needed += [(*command, UseLinks.ALWAYS) for command in node.leased_topics.subscribed()]
         self.without_room = {
             origin
-            for origin, topic, use_links in needed
-            if origin != node.device and not node.interests.add(origin, topic, until_ns, use_links)
+            for origin, topic, when in needed
+            if origin != node.device and not node.interests.add(origin, topic, until_ns, when)
         }
-        others = [
-            (origin, topic, UseLinks.AFTER_OUTAGE)
+        others = [(origin, topic, UseLinks.AFTER_LOSS) for topic, origin in needs.nearby.items()]
+        others += [
+            (origin, topic, use_links(topic))
             for topic, origin in teammates.items()
             if topic not in needs.needed
         ]
-        others += [(origin, topic, UseLinks.AFTER_LOSS) for topic, origin in needs.nearby.items()]
-        for origin, topic, use_links in others[: max(NEARBY_INTERESTS_MAX - len(needed), 0)]:
-            node.interests.add(origin, topic, until_ns, use_links)
+        for origin, topic, when in others[: max(NEARBY_INTERESTS_MAX - len(needed), 0)]:
+            node.interests.add(origin, topic, until_ns, when)
 
     def on_report(self, topic: str, origin: str) -> None:
         """Sample a report of this device, and follow a sudden move of any observer without delay."""

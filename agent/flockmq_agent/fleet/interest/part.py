@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.parts.base import Part
@@ -63,8 +64,15 @@ class InterestPart(Part):
             origins = dict.fromkeys(
                 without_room, "this device needs values from too many other devices"
             )
+            liveness = self._context.world.liveness
+            lost = liveness.peers.frozen().keys() - liveness.alive(time.monotonic_ns())
+            origins |= {
+                name: why_not
+                for name, why_not in self._client.states().items()
+                if not (why_not and name in lost)  # nothing comes over TCP either
+            }
             report["datagrams"] = DatagramStatus(
-                origins | self._client.states(), sender.refused + receiver.refused, sender.left_out
+                origins, sender.refused + receiver.refused, sender.left_out
             )
 
     def _on_report(self, message: Delivered, _: object) -> None:

@@ -85,25 +85,28 @@ class ModelRequirements:
         self._stops_began: deque[tuple[float, str]] = deque(maxlen=FREQUENT)
         """The time and the reason of the model's last stops."""
         self._timer: asyncio.TimerHandle | None = None
-        self._is_check_due = asyncio.Event()
+        self._checked_ns, self._is_check_due = 0, asyncio.Event()
 
     async def run(self) -> None:
         """Keep the stop signal up to date, until cancelled."""
         try:
             while self._names or self._own:
                 self.check()
-                self._restart_timer()
+                self._check_after(time.monotonic_ns())
                 await self._is_check_due.wait()
         finally:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer = None
 
-    def _restart_timer(self) -> None:
+    def _check_after(self, checked_ns: int) -> None:
+        """Set the timer for CHECK_S after the moment for which the sources were last checked."""
         if self._timer is not None:
             self._timer.cancel()
+        self._checked_ns = checked_ns
         self._is_check_due.clear()
-        self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._is_check_due.set)
+        delay_s = CHECK_S - (time.monotonic_ns() - checked_ns) / 1e9
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._is_check_due.set)
 
     def check(self) -> str:
         """Update the stop signal, and return why the model may give no result now; empty if it may."""
@@ -119,8 +122,10 @@ class ModelRequirements:
         """Return an input, marked as incomplete if it lacks a required source."""
         self._needs = tuple(filled.basis.moments) if filled.basis else ()
         lacks = self._verdict(self._missing_from(filled.basis) if filled.basis else self.missing())
-        if self._timer is not None:  # so frequent runs need no other wake-ups
-            self._restart_timer()
+        checked_ns = filled.basis.at_ns if filled.basis else time.monotonic_ns()
+        # So frequent runs need no other wake-ups. An input from a queue may be older than the last check.
+        if self._timer is not None and checked_ns > self._checked_ns:
+            self._check_after(checked_ns)
         return filled._replace(age=filled.age._replace(lacks=lacks)) if lacks else filled
 
     def problems(self, model: str) -> Iterator[ProblemFinding]:

@@ -6,7 +6,8 @@ bundle. A gateway that has sent two messages of a run has thus sent all between 
 
 A run of a reliable stream ends where the mesh reports a gap, and a run of a best-effort stream wherever a bundle's
 number is not consecutive. A restart begins new runs, since the filters may have changed. Messages that expire or are
-superseded in a reliable stream do not end a run, since nobody needs them. This module does no I/O.
+superseded in a reliable stream do not end a run, since nobody needs them. Nor do latest values that were in no
+bundle. This module does no I/O.
 """
 
 from __future__ import annotations

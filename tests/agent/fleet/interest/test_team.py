@@ -62,6 +62,11 @@ async def test_teammates_poses_need_no_link_and_wait_for_own_poses_only_while_th
     topic = "flock/v1/home/tracks/relay/pose-of-this-device"
     await until(lambda: robot.node._mesh.muting.is_unread("relay", topic), "a mute")
     await more_poses(robot)
+    subscriptions = [topic]
+    robot.node.demand.add_subscriber(lambda: subscriptions)
+    await until(lambda: not waits_for_steps(robot), "prompt reads for a subscriber")
+    subscriptions.clear()
+    await until(lambda: waits_for_steps(robot), "waiting again")
     poses.cancel()
     await until(lambda: not waits_for_steps(robot), "the end of the steps")
     await more_poses(robot)

@@ -385,6 +385,13 @@ def test_values_replace_most_subscription_renewals_and_their_answers():
     assert (senders.count("a"), senders.count("c")) == (30, 2)
 
 
+def test_frequent_polls_repeat_an_unanswered_interest_about_ten_times_a_second():
+    network = row(is_cut=True)
+    receiver = mesh(network).datagram_receiver
+    polls_ns = [network.now_ns + at_ms * MS for at_ms in range(1_000, 2_000, 5)]
+    assert 10 <= sum(len(receiver.due_interests(at_ns)) for at_ns in polls_ns) <= 14
+
+
 def test_origin_is_heard_until_it_falls_silent_or_its_channel_is_removed():
     network = row(is_cut=True)
     receiver = mesh(network).datagram_receiver
