@@ -145,6 +145,10 @@ class StandInNode:
         self._clock = max(self._clock + 1, time.time_ns() // MS << LOGICAL_BITS)
         return self._clock
 
+    def seconds_to_tick(self, period_s: float) -> float:
+        """Return the period, since wake-ups cost nothing."""
+        return period_s
+
     def has_subscribers(self, topic: str) -> bool:
         """Return False, since nobody asks for the map."""
         return False

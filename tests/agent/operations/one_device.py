@@ -64,7 +64,7 @@ class OneDevice:
         self.is_full, self.commits, self._retained = False, 0, {}
         self.node = SimpleNamespace(
             device="a", incarnation=incarnation, has_restored=True, has_stopped=False, operation_values=self.disk,
-            stored_values=self.disk,
+            stored_values=self.disk, seconds_to_tick=float,
             read_back=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=(), listeners=[]),
             retained_value=self._retained.get, watch_events=lambda _: None,
             clock=lambda: clock(next(_CLOCKS)), ingress=SimpleNamespace(has_neighbours=lambda: False),

@@ -1,15 +1,17 @@
 """A node reads the wall clock regularly, and tells the mesh for how long the machine was suspended."""
 
 import asyncio
+import time
 
 import pytest
 
 from flockmq_broker.base.runtime import wall_clock
+from flockmq_broker.mesh.clocks.ticks import Seconds
 
 
 class Mesh:
     def __init__(self):
-        self.slept_ms = []
+        self.slept_ms, self.seconds = [], Seconds(time.monotonic_ns())
 
     def set_wall_clock(self, wall_ms, now_ns, *, synchronised, slept_ms):
         self.slept_ms.append(slept_ms)
