@@ -97,7 +97,7 @@ async def test_features_beside_other_outputs_are_those_of_the_first_row(tmp_path
     learn = LearnConfig(output="features")
 
     async with fleets.device(tmp_path, learn=learn) as each:
-        each._inference._own_model._features.inputs = lambda: {"window": rows}
+        each._inference._own_model._features.known_inputs = lambda: ({"window": rows}, "")
         rows = [[1, 0, 0, 1], [5, 5, 5, 5]]
         await fleets.publish(each, draft)
         for kind, row in (("drill", [1, 0, 0, 1]), ("saw", [0, 1, 1, 0])):

@@ -340,5 +340,6 @@ def test_interests_and_mutes_outlast_a_dead_spot_and_end_with_their_observer(in_
         await asyncio.sleep(15)
         assert not hall.robot.node.interests.origins()
 
-    monkeypatch.setattr("flockmq_agent.fleet.interest.surroundings.SILENT_NS", 3 * 10**9)
+    # Shorter than the dead spot, but longer than a sample's interval and a link's time-out together.
+    monkeypatch.setattr("flockmq_agent.fleet.interest.surroundings.SILENT_NS", 5 * 10**9)
     in_hall(script)
