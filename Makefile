@@ -18,7 +18,7 @@ HERE := not docker and not tflite_runtime
 BENCHMARKS := swarm team rovers pilot heal loop radio backbone mosquitto clients broker chain amqtt durability memory cameras \
   warehouse board shift infer models results together learn walkers lenses attacks detectors export
 # The README quotes these, so they run three times.
-HEADLINES := rovers memory models
+HEADLINES := rovers team memory models
 # These replay recordings that are not part of the project, each from the folder of its name in DATA.
 REPLAYS := tracker floor
 
