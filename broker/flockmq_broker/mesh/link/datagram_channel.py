@@ -21,7 +21,8 @@ drop IP fragments."""
 OVERHEAD_BYTES: Final = 28
 """The bytes that the nonce and the authentication tag add to each datagram."""
 OUTAGE: Final = 4
-"""So many missing datagrams in a row are more than chance: at 10 % loss, one in 10,000 begins such a run."""
+"""The number of consecutive lost datagrams that counts as an outage. At 10 % random loss, only one datagram in 10,000
+begins such a run."""
 _NONCE: Final = struct.Struct(">IQ")
 _INTEREST: Final = struct.Struct(">Q?")
 _NO_TOPIC: Final = 0

@@ -11,7 +11,8 @@ OVERDUE_MS: Final = 250
 least every 200 ms, so the one at 400 ms uses the links, in time for a command whose inputs may be 500 ms old. Slower
 topics always use both datagrams and links."""
 OUTAGE_MS: Final = 450
-"""The same for a reader that may miss single values. That is three of ten a second, or one of a standing robot's."""
+"""The time after which a value is overdue for a reader that tolerates single losses. It allows for three lost reports
+of a moving robot, which sends ten a second, or for one of a stationary robot."""
 DISTRUST_MS: Final = 5_000
 """How long a topic also uses the links after a lost or overdue datagram. From about 5 % loss on, it always does."""
 
