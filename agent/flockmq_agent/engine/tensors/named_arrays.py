@@ -32,7 +32,7 @@ V = TypeVar("V")
 
 _SHOWN_MAX: Final = 40
 _FEW_MAX: Final = 32
-"""The most numbers that Python checks sooner than numpy does (an estimate)."""
+"""The length up to which plain Python checks a list of numbers faster than numpy (an estimate)."""
 _FLOAT32_MAX: Final = float(np.finfo(np.float32).max)
 SATURATED_MIN: Final = 0.1
 """The fraction of an input's values that must be far out of range to count as saturation rather than as outliers.

@@ -53,7 +53,7 @@ class FloorInterest:
             self._sampled.append(pose)
         is_patient = config.model is None or config.model.state_age_max_ms >= PATIENT_AGE_MS_MIN
         self._is_in_team = bool(pose) and is_patient and not (commands or config.rule)
-        """Whether this is a robot for which a teammate's next report is as good as a lost one."""
+        """Whether this is a robot that tolerates the loss of single reports of its teammates."""
         if self._is_in_team:
             self._node.steps.pose_topic = pose
         self._slack_m = slack_m(is_robot=bool(pose))

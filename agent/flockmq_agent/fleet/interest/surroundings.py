@@ -41,7 +41,7 @@ class TopicNeeds(NamedTuple):
     nearby: dict[str, str]
     """By topic of the other reports of fixed observers: its origin."""
     teammates: dict[str, str]
-    """By topic of the reports of robots that are read, but not required: its origin. Some are also `needed`."""
+    """The origin of each robot's report that is read but not required, by topic. Some are also in `needed`."""
 
 
 class _Place(NamedTuple):

@@ -123,7 +123,7 @@ class ModelRequirements:
         self._needs = tuple(filled.basis.moments) if filled.basis else ()
         lacks = self._verdict(self._missing_from(filled.basis) if filled.basis else self.missing())
         checked_ns = filled.basis.at_ns if filled.basis else time.monotonic_ns()
-        # So frequent runs need no other wake-ups. An input from a queue may be older than the last check.
+        # A run counts as a check, which saves a wake-up. An input from a queue may be older than the last check.
         if self._timer is not None and checked_ns > self._checked_ns:
             self._check_after(checked_ns)
         return filled._replace(age=filled.age._replace(lacks=lacks)) if lacks else filled

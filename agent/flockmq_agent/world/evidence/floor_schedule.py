@@ -144,7 +144,7 @@ class FloorSchedule:
 
     @property
     def earliest_due_ns(self) -> int:
-        """What `due_ns` is if the postponed changes are relevant. Unlike that, it examines none."""
+        """A lower bound of `due_ns`. It assumes that all postponed changes are relevant, and so examines none."""
         due_ns = max(self._decided_ns, self._received_ns + JITTER_NS) + FLOOR_PERIOD_NS
         if not self.has_commands and (self._period_ns <= MOVING_PERIOD_NS or self._stands()):
             due_ns = max(due_ns, self._overdue_ns())

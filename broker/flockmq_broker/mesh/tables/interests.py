@@ -22,11 +22,11 @@ class UseLinks(Enum):
     """When the links carry a topic too, although it comes as datagrams."""
 
     ALWAYS = auto()
-    """For a reader that cannot wait until a loss is noticed."""
+    """The links always carry it, since its reader cannot wait until a loss is noticed."""
     AFTER_LOSS = auto()
-    """For a while after any lost or overdue datagram."""
+    """The links carry it for a while after any lost or overdue datagram."""
     AFTER_OUTAGE = auto()
-    """Only after several in a row, for a reader to which the next value is as good as a lost one."""
+    """The links carry it only after several consecutive losses, since its reader tolerates single ones."""
 
 
 class Interests:
@@ -77,7 +77,7 @@ class Interests:
         return self._use_links[origin, topic_hash]
 
     def are_patient(self, origin: str) -> bool:
-        """Return whether all that is wanted from an origin may miss single values."""
+        """Return whether all interests in an origin tolerate the loss of single datagrams."""
         return all(
             self._use_links[origin, key] is UseLinks.AFTER_OUTAGE
             for key in self._until_ns.get(origin, ())
