@@ -78,6 +78,8 @@ class BridgeStatistics(NamedTuple):
     counters: dict[str, int]
     mqtt: str = ""
     """The version of MQTT in use; empty while disconnected."""
+    silent_s: float = 0.0
+    """While disconnected: how long the broker had already been silent when the connection was closed."""
 
 
 class HubStatistics(NamedTuple):
@@ -95,3 +97,5 @@ class HubStatistics(NamedTuple):
     """Envelopes with a wrong tag (`refused`; `of_strangers` if the sender has no session), of an older session
     (`stale`), `repeated`, `early`, `lost`, or dropped because the hub does not read
     (`unsent`); and devices beyond PEERS_MAX or KNOWN_MAX (`no_room`)."""
+    silent_s: float = 0.0
+    """While disconnected: how long the broker had already been silent when the connection was closed."""

@@ -132,6 +132,8 @@ class BackboneConnection:
         """Packet id of the required subscription to this site's own topics."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._last_failure = "not tried yet"
+        self._silent_s = 0.0
+        """See `Client.silent_s`, for the last connection."""
         self._suspect_until_s = 0.0
         """Until this time, the broker is suspected of refusing this device's publishes."""
         self._sent = self._received = 0
@@ -176,6 +178,7 @@ class BackboneConnection:
             waiting=0,
             counters={name: number for name, number in counters.items() if number},
             mqtt="3.1.1" if self._client is not None else "",
+            silent_s=self._silent_s if self._client is None else 0.0,
         )
 
     def _failure(self) -> str:
@@ -321,6 +324,8 @@ class BackboneConnection:
 
     def lost(self) -> None:
         """Handle the loss of the connection."""
+        if self._client is not None:
+            self._silent_s = self._client.silent_s
         self._client = None
         self._gateway.disconnected(time.monotonic_ns())
         self._run_commands()

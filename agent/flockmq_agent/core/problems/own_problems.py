@@ -177,14 +177,14 @@ def _links(
             yield ProblemFinding(
                 "hub", f"the hub {hub.name} is not connected", hub.last_failure,
                 "check that its broker is running, and check its address under [[hub]]",
-                about=hub.name, after_s=ALONE_S,
+                about=hub.name, for_s=hub.silent_s, after_s=ALONE_S,
             )  # fmt: skip
     for bridge in report.bridges:
         if bridge.state not in {"active", "standby"}:
             yield ProblemFinding(
                 "bridge", f"the bridge {bridge.name} is {bridge.state}", bridge.last_failure,
                 f"check that the broker on {bridge.address} is running, and check its configuration in device.toml",
-                about=bridge.name, after_s=ALONE_S,
+                about=bridge.name, for_s=bridge.silent_s, after_s=ALONE_S,
             )  # fmt: skip
         elif bridge.counters.get("in_gaps", 0) > bridge.counters.get("in_gaps_ended", 0):
             yield ProblemFinding(

@@ -162,6 +162,7 @@ class HubStatus(msgspec.Struct, frozen=True):
     integrity: str = ""
     peers: dict[str, bool] = {}
     counters: dict[str, int] = {}
+    silent_s: float = 0
 
 
 class BridgeStatus(msgspec.Struct, frozen=True):
@@ -175,6 +176,7 @@ class BridgeStatus(msgspec.Struct, frozen=True):
     waiting: int = 0
     counters: dict[str, int] = {}
     mqtt: str = ""
+    silent_s: float = 0
 
 
 class HistoryStatus(msgspec.Struct, frozen=True):

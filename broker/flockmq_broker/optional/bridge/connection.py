@@ -241,6 +241,8 @@ class Bridge(Extension):
         self._terms: dict[str, tuple[str, tuple[int, int] | None]] = {}
         """The state and the term in the last announcement of each other gateway."""
         self._last_failure = "not tried yet"
+        self._silent_s = 0.0
+        """See `Client.silent_s`, for the last connection."""
         owner.subscribe(self._on_announcements, prefixes=(self._announcement_topics.prefix,))
         owner.subscribe(self._on_delivered, takes_samples=True)
         owner.demand.add_reader(lambda topic: self._filters.outward_qos(topic) is not None)
@@ -322,6 +324,7 @@ class Bridge(Extension):
             waiting=self._outward.waiting,
             counters={name: count for name, count in sorted(counters.items()) if count},
             mqtt=self._dialler.version.value if self._client is not None else "",
+            silent_s=self._silent_s if self._client is None else 0.0,
         )
 
     def obstacle(self, topic: str) -> str:
@@ -432,6 +435,7 @@ class Bridge(Extension):
     def lost(self) -> None:
         """Stop exchanging messages, since the connection has closed."""
         if self._client is not None:
+            self._silent_s = self._client.silent_s
             is_refusal = self._client.closed_by_broker and bool(self._outward.queue.sent_ids())
             if is_refusal and self._election.active:
                 # Another gateway would meet the same refusal, and begin anew to collect evidence about it.

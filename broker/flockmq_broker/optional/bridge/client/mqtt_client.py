@@ -208,6 +208,8 @@ class Client(PacketConnection):
         self._descriptor = -1
         self.failure = ""
         """Why the connection was closed."""
+        self.silent_s = 0.0
+        """How long the broker had been silent, if that is why the connection was closed."""
         self.closed_by_broker = False
         """Whether the broker, or something on the way, closed the connection, perhaps because of what it was sent."""
         self.connack = Connack()
@@ -342,6 +344,7 @@ class Client(PacketConnection):
         self._unsent_bytes = unsent_bytes
         silent_s = now_s - max(self._last_received_s, self._pinged_s)
         if self._pings and silent_s > self._timers.timeout_s:
+            self.silent_s = silent_s
             self.close(f"the broker has been silent for {silent_s:.0f} s")
             return
         idle_s = IDLE_PING_FRACTION * (self.connack.keep_alive_s or self._timers.keep_alive_s)

@@ -144,6 +144,8 @@ class Hub(Extension):
         self._timer: asyncio.TimerHandle | None = None
         self._counters: Counter[str] = Counter()
         self._last_failure = "not tried yet"
+        self._silent_s = 0.0
+        """See `Client.silent_s`, for the last connection."""
         self._topic_fields: dict[str, bytes] = {}
         """Encoded topics for frames, by peer."""
         for peer in at.peers:
@@ -206,6 +208,7 @@ class Hub(Extension):
             integrity="tag" if self._at.key else "none",
             peers={peer: session.is_up for peer, session in sorted(self._sessions.items())},
             counters=dict(sorted(counters.items())),
+            silent_s=self._silent_s if self._client is None else 0.0,
         )
 
     # Called by the pipes.
@@ -255,6 +258,8 @@ class Hub(Extension):
         if self._client is not None and self._client.closed_by_broker and self.sizes.on_hang_up():
             text = "%s: the hub %s disconnects on large packets; frames are now sent in parts of %d bytes"
             logger.warning(text, self._device, self._lookup, self.sizes.body_bytes_max)
+        if self._client is not None:
+            self._silent_s = self._client.silent_s
         self._client = None
         now_ns = time.monotonic_ns()
         for session in list(self._sessions.values()):
