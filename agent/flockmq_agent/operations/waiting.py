@@ -145,7 +145,10 @@ class WaitingOperations:
         self.start()
 
     def outcome_of(self, operation: Operation) -> asyncio.Future[None] | None:
-        """Return a future for the effect or refusal of an operation; None unless the operation is waiting."""
+        """Return a future for the effect or refusal of an operation; None unless the operation is waiting.
+
+        A refusal goes only to that future. A caller that stops waiting cancels it, and the device then reports instead.
+        """
         for pending in reversed(self._queues.get(operation.subject, ())):
             if pending.operation == operation and pending.outcome is None:
                 pending.outcome = asyncio.get_running_loop().create_future()
@@ -257,5 +260,5 @@ class WaitingOperations:
                 pending.outcome.set_result(None)
             else:
                 pending.outcome.set_exception(refusal)
-        if refusal is not None:
+        elif refusal is not None:
             self._node.operations.report(pending.operation.topic, pending.payload, refusal)

@@ -12,6 +12,7 @@ import pytest
 from flockmq.device import Device
 from flockmq.testing import network, until
 from flockmq_agent.contract.catch_up import CATCH_UP_S
+from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.operations import waiting
 from flockmq_agent.operations.counters import FleetCounters
 from flockmq_broker.api.errors import Refused
@@ -404,6 +405,24 @@ async def test_acknowledged_operation_outlasts_a_full_mesh(monkeypatch):
             await fleet.heal()
             await asyncio.sleep(30)
         assert await left_at_the_store(fleet) == (0, [], [], [])
+
+
+@pytest.mark.parametrize("sender", ["waiting program", "impatient program", "client"])
+async def test_late_refusal_is_a_problem_only_if_its_sender_cannot_be_told(monkeypatch, sender):
+    monkeypatch.setattr(FleetCounters, "set", Mock(side_effect=OperationRefused("no room", "wait")))
+    async with robot_that_has_just_started() as fleet:
+        robot = fleet.device("robot")
+        if sender == "client":
+            await acknowledged(fleet, NEW_SHIFT[:1])
+        elif sender == "impatient program":
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(robot.set_count("deliveries", 0), 1)
+        else:
+            with pytest.raises(OperationRefused, match="no room"):
+                await robot.set_count("deliveries", 0)
+        await fleet.heal()
+        await asyncio.sleep(2)
+        assert bool(problems(fleet, "robot")) == (sender != "waiting program")
 
 
 async def test_stop_applies_all_operations_and_the_next_start_reports_the_partition():

@@ -139,13 +139,16 @@ def test_mistake_is_refused_and_is_no_problem_of_the_device(
     in_browser(story)
 
 
-def test_operation_that_is_refused_after_a_wait_says_so(in_browser, tmp_path):
+def test_refusal_after_a_wait_is_no_problem_of_the_device_either(in_browser, tmp_path):
     async def story(page):
         async with device_on(page, tmp_path) as device:
-            device._parts.require(OperationsPart)._waiting.must_enqueue = lambda _: True
+            operations = device._parts.require(OperationsPart)
+            operations._waiting.must_enqueue = lambda _: True
             await publish(page, "local/flockmq/count/obstacles/add", "1")
             outcome = await page.locator("#sheet output:is(.good, .bad)").text_content()
             assert outcome.startswith("Refused")
+            await device.node.delivered()
+            assert not [*operations.problems()]
 
     in_browser(story)
 
