@@ -6,8 +6,14 @@ import msgspec
 
 from flockmq.device import Device
 from flockmq.features.sites.messages import decode_interest
-from flockmq_agent.core.config.device_config import BrokerConfig, Config, NeighbourConfig
+from flockmq_agent.core.config.device_config import (
+    BrokerConfig,
+    Config,
+    HttpConfig,
+    NeighbourConfig,
+)
 from flockmq_agent.core.config.tables.brokers import BridgeConfig
+from tests.broker.optional.bridge.brokers import foreign
 
 
 def backbone(port, **options):
@@ -42,12 +48,29 @@ async def site(directory, name, gateways, others=(), *, port, **options):
             await device.stop()
 
 
+@asynccontextmanager
+async def two_sites(directory):
+    """The north, and a device of the south with a page."""
+    async with (
+        foreign("mosquitto", directory) as broker,
+        site(directory, "north", ["n-1"], ["n-2"], port=broker.port) as north,
+        site(directory, "south", ["s-1"], port=broker.port, http=HttpConfig(port=0)) as south,
+    ):
+        await north["n-2"].node.publish("flock/v1/north/obstacle/n-2/seen-1", obstacle())
+        yield north, south["s-1"], south["s-1"].report()["http"]["address"]
+
+
 def wishes(device):
     """What a device of the south wants of other sites now."""
     wanted = decode_interest(
         device.node.retained_value(f"flock/v1/south/wanted/{device.node.device}")
     )
     return wanted.filters
+
+
+def without_ttl(event):
+    """An obstacle's event without its TTL, which shrinks while the event is stored."""
+    return msgspec.json.encode(msgspec.json.decode(event) | {"ttl_ms": None})
 
 
 def obstacle(kind="bicycle", version=1):

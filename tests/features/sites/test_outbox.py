@@ -199,3 +199,12 @@ def test_obstacle_that_has_gone_is_known_but_not_shown():
         assert not latest.put(SiteMessage(topic, event), 1)
         assert len(list(latest.matching("#", 2))) == 1
         assert len(list(latest.current("#", 2))) == (state == "present")
+
+
+def test_cached_obstacle_is_passed_on_with_the_rest_of_its_ttl():
+    gateway, device, topic = LastValueCache(), LastValueCache(), "flock/v1/north/obstacle/n-1/leak"
+    gateway.put(SiteMessage(topic, b'{"version":1,"x_m":1.50,"ttl_ms":9000}'), 0)
+    (message,) = gateway.matching("#", 8_000 * MS)
+    assert message.payload == b'{"version":1,"x_m":1.50,"ttl_ms":1000}'
+    device.put(message, 8_000 * MS)
+    assert not list(device.current("#", 9_000 * MS))

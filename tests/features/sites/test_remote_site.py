@@ -1,6 +1,5 @@
 """Another site on the page of a device."""
 
-import contextlib
 import os
 import shutil
 import time
@@ -17,11 +16,10 @@ from flockmq.features.sites.part import SitesPart
 from flockmq.features.sites.remote_site import RemoteSiteView
 from flockmq_agent.contract.messages import Heartbeat, Status, encode
 from flockmq_agent.contract.payloads.floor import Landmark
-from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_broker.api.node import with_expiry
 from flockmq_broker.mesh.clocks.clock import LOGICAL_BITS
-from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto
-from tests.features.sites.fleets import obstacle, site, wishes
+from tests.broker.optional.bridge.brokers import needs_mosquitto
+from tests.features.sites.fleets import two_sites, wishes
 from tests.support.waiting import DEADLINE_S, until
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
@@ -93,18 +91,6 @@ def test_site_that_was_never_heard_is_away_since_its_summary(north):
     north.site.receive([summary(1_050_000)])
     assert north.silent() == 50_000
     assert north.states() == {}
-
-
-@contextlib.asynccontextmanager
-async def two_sites(directory):
-    """The north, and a device of the south with a page."""
-    async with (
-        foreign("mosquitto", directory) as broker,
-        site(directory, "north", ["n-1"], ["n-2"], port=broker.port) as north,
-        site(directory, "south", ["s-1"], port=broker.port, http=HttpConfig(port=0)) as south,
-    ):
-        await north["n-2"].node.publish("flock/v1/north/obstacle/n-2/seen-1", obstacle())
-        yield north, south["s-1"], south["s-1"].report()["http"]["address"]
 
 
 @pytest.mark.slow

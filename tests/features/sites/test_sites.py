@@ -25,7 +25,7 @@ from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.rpc.calls import RpcEndpoint
 from tests.broker.optional.bridge.brokers import foreign, needs_mosquitto, needs_nats
-from tests.features.sites.fleets import backbone, obstacle, site, wishes
+from tests.features.sites.fleets import backbone, obstacle, site, wishes, without_ttl
 from tests.support.waiting import DEADLINE_S, until
 
 BROKERS = [
@@ -63,7 +63,7 @@ async def test_client_gets_the_current_state_and_changes_of_another_site(tmp_pat
             await south["s-1"].node.publish("flock/v1/south/obstacle/s-1/seen-3", obstacle("dog"))
             own = await first(client, lambda _: True)
         current, change, own = current.payload, str(change.topic), str(own.topic)
-    assert current == obstacle()
+    assert without_ttl(current) == without_ttl(obstacle())
     assert change == "flock/v1/north/obstacle/n-1/seen-2"
     assert own == "flock/v1/south/obstacle/s-1/seen-3"
 
@@ -112,7 +112,7 @@ async def test_filter_that_cannot_be_served_harms_no_other(tmp_path):
                 await client.subscribe("flock/v1/north/obstacle/#", qos=1)
                 return await first(client, lambda _: True)
 
-    assert (await story()).payload == obstacle()
+    assert without_ttl((await story()).payload) == without_ttl(obstacle())
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ import itertools
 
 import aiomqtt
 
-from tests.features.sites.fleets import obstacle
+from tests.features.sites.fleets import obstacle, without_ttl
 from tests.support.waiting import until
 
 TOPICS = 20
@@ -75,7 +75,8 @@ class Traffic:
     async def _report(self, site, device):
         for version in itertools.takewhile(lambda _: self._reports, itertools.count(1)):
             topic = f"flock/v1/{site}/obstacle/{device.node.device}/seen-{version % TOPICS}"
-            payload = self._state[site][topic] = obstacle(f"kind-{version}", version)
+            payload = obstacle(f"kind-{version}", version)
+            self._state[site][topic] = without_ttl(payload)
             await device.node.publish(topic, payload)
             await asyncio.sleep(0.02)
 
@@ -84,4 +85,4 @@ class Traffic:
             for other in self._fleets.keys() - {site}:
                 await client.subscribe(f"flock/v1/{other}/obstacle/#", qos=1)
             async for message in client.messages:
-                self._known[site][str(message.topic)] = message.payload
+                self._known[site][str(message.topic)] = without_ttl(message.payload)

@@ -253,9 +253,9 @@ class TopicTree:
     def _on_messages(self, batch: list[Delivered]) -> None:
         now_ns, transient = self._clock(), self._transient
         for message in batch:
-            topic, payload = message.topic, message.payload
+            topic, payload, published_ns = message.topic, message.payload, message.published_ns
             if _OBSTACLE in topic and (newest := self._node.newest_event(message.origin, topic)):
-                payload = newest[0]  # the message may be part of a backlog
+                payload, published_ns = newest  # the message may be part of a backlog
             value = _Value(payload, message.origin, now_ns, message.retained)
             if message.retained:
                 if not payload or self._is_dropped(topic):
@@ -271,12 +271,12 @@ class TopicTree:
                 if expiry_ms(message.properties):
                     self._expiring.add(topic)
                 continue
-            self._put_transient(topic, value)
+            self._put_transient(topic, value, published_ns)
         while self._transient_bytes > VALUES_BYTES_MAX:
             self._is_full = True
             self._forget_transient(next(iter(transient)))
 
-    def _put_transient(self, topic: str, value: _Value) -> None:
+    def _put_transient(self, topic: str, value: _Value, published_ns: int = 0) -> None:
         if topic in self._transient:
             self._forget_transient(topic)
         if topic not in self._retained:
@@ -285,7 +285,7 @@ class TopicTree:
         self._transient_bytes += len(topic) + len(value.payload) + VALUE_OVERHEAD_BYTES
         if _is_obstacle(topic):
             ttl_ms = delivery_policy(topic, value.payload, 1, retained=False).lifetime_ms
-            self._obstacles[topic] = value.received_ns + ttl_ms * MS
+            self._obstacles[topic] = (published_ns or value.received_ns) + ttl_ms * MS
 
     def _is_dropped(self, topic: str) -> bool:
         """Return whether a value does not stay retained, like an empty set."""

@@ -7,6 +7,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from flockmq.features.sites.gateway.outbox import SiteMessage
+from flockmq.features.sites.gateway.state_cache import with_remaining_ttl
 from flockmq.features.sites.messages import (
     NAMES_MAX,
     SiteSummary,
@@ -55,8 +56,9 @@ class MeshView:
         now_ns = time.monotonic_ns()
         matches = topic_matcher(topic_filter)
         for topic, payload in self._world.obstacle_events(now_ns):
-            if matches(topic):
-                yield SiteMessage(topic, payload)
+            if matches(topic) and (stored := self._world.obstacle_event(topic)):
+                _, expires_ns = stored
+                yield SiteMessage(topic, with_remaining_ttl(payload, expires_ns - now_ns))
 
     def wanted(self) -> dict[str, SubscriptionInterest]:
         """See `SiteView.wanted`."""

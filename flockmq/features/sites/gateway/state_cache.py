@@ -3,11 +3,14 @@
 Values are ordered as in their own mesh: retained values by rank and clock, obstacles by version. So an older value
 never replaces a newer one, for example while a site is split and both partitions export their state. Deletions of
 retained values and ended obstacles are cached as tombstones, because a device may still have the old value. A value is
-served until its lifetime ends. Readings are not state, and are not cached.
+served until its lifetime ends. Receivers count an obstacle's `ttl_ms` from its arrival, so a stored event is passed on
+with the time that it has left. Readings are not state, and are not cached.
 """
 
 from __future__ import annotations
 
+import math
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -43,9 +46,20 @@ class _Event(msgspec.Struct):
 
     version: int = 0
     state: str = ""
+    ttl_ms: int = 0
 
 
 _event: Final = msgspec.json.Decoder(_Event).decode
+_fields: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
+
+def with_remaining_ttl(event: bytes, left_ns: int) -> bytes:
+    """Return an obstacle's event with a `ttl_ms` of at most `left_ns`. An unreadable event stays as it is."""
+    left_ms = max(1, math.ceil(left_ns / MS))
+    with suppress(ValueError, RecursionError):
+        if _event(event).ttl_ms > left_ms:
+            return msgspec.json.encode({**_fields(event), "ttl_ms": left_ms})
+    return event
 
 
 class LastValueCache:
@@ -89,7 +103,10 @@ class LastValueCache:
         matches = topic_matcher(topic_filter)
         for topic, entry in self._entries.items():
             if matches(topic) and entry.is_valid(now_ns):
-                yield SiteMessage(topic, entry.payload, entry.clock)
+                payload = entry.payload
+                if entry.expires_ns:
+                    payload = with_remaining_ttl(payload, entry.expires_ns - now_ns)
+                yield SiteMessage(topic, payload, entry.clock)
 
     def current(self, topic_filter: str, now_ns: int) -> Iterator[SiteMessage]:
         """Yield the unexpired messages that match a filter, without tombstones."""

@@ -5,7 +5,10 @@ import time
 import pytest
 
 from flockmq_broker.api.node import with_expiry
-from tests.features.http.page.pages import choose_row, device_on
+from flockmq_broker.topics.delivered import Delivered
+from tests.broker.optional.bridge.brokers import needs_mosquitto
+from tests.features.http.page.pages import WHOLE_PAGE, choose_row, device_on, load, obstacle
+from tests.features.sites.fleets import two_sites
 
 pytestmark = pytest.mark.slow
 
@@ -33,6 +36,29 @@ def test_expired_values_leave_topics(run, tmp_path):
         assert await tree.locator(".name").all_text_contents() == ["home/stays"]
 
     run(story, tmp_path)
+
+
+def old_obstacle(site, left_s):
+    """Return an event that has lasted for nearly ten minutes."""
+    topic, payload = obstacle("b", "old", ttl_ms=600_000)
+    published_ns = time.monotonic_ns() - (600 - left_s) * 10**9
+    topic = topic.replace("/town/", f"/{site}/")
+    return Delivered("b", 1, 1, 0, topic, payload, False, False, published_ns=published_ns)
+
+
+@needs_mosquitto
+def test_obstacle_of_another_site_from_before_the_page_leaves_when_it_expires(in_browser, tmp_path):
+    async def story(page):
+        async with two_sites(tmp_path) as (north, _, address):
+            north["n-1"]._world.apply_batch([old_obstacle("north", 15)], time.monotonic_ns())
+            await load(page, f"{address}/?site=north")
+            await page.get_by_label("Find topics").fill("obstacle")
+            row = page.locator("#tree").get_by_text("obstacle/b/old")
+            await row.wait_for()
+            await row.wait_for(state="detached")
+            assert await page.locator("#tree").get_by_text("n-2/seen-1").is_visible()
+
+    in_browser(story, viewport=WHOLE_PAGE)
 
 
 def test_value_says_what_is_still_retained_and_that_a_selection_holds_it(run, tmp_path):

@@ -118,9 +118,20 @@ def test_only_the_obstacles_of_devices_are_forgotten(node):
 
 
 def test_missed_event_does_not_replace_the_newest_one_of_its_obstacle(node, topics):
-    node.newest_event = lambda *_: (b"gone", 0)
+    node.newest_event = lambda *_: (b"gone", 10**12)
     node.send(topic := "flock/v1/town/obstacle/a/1", b"present")
     assert topics.value(topic)["text"] == "gone"
+
+
+def test_obstacle_that_arrives_late_expires_with_its_event(node):
+    now_ns, topic = 10**12, "flock/v1/town/obstacle/a/1"
+    topics = TopicTree(node, lambda: now_ns)
+    topics.watch(True)
+    node.newest_event = lambda *_: (b'{"ttl_ms":9000}', 10**12 - 8 * 10**9)
+    node.send(topic)
+    assert topics.value(topic)
+    now_ns += 2 * 10**9
+    assert topics.value(topic) is None
 
 
 def test_obstacles_of_a_remote_site_are_shown_until_they_expire():
