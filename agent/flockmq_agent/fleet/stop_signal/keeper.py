@@ -221,7 +221,7 @@ class PermitKeeper(Part):
             self.permit.follow_links(is_caught_up=False)
         else:
             self._links.pop(link.peer, None)
-        self._must_review.set()
+        self._changed()
 
     def _on_catch_up(self, _: CatchUpEvent) -> None:
         self._must_review.set()

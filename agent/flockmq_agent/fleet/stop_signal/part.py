@@ -37,7 +37,7 @@ from flockmq_agent.core.parts.events import (
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.stop_signal.keeper import PermitKeeper
 from flockmq_agent.fleet.stop_signal.motors import UNREPORTED, VALID_S, IdleMotors, MotorsReport
-from flockmq_agent.fleet.stop_signal.permit import NEW_BOARD, STOPPED_ALONE
+from flockmq_agent.fleet.stop_signal.permit import NEW_BOARD, STOPPED, STOPPED_ALONE
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
@@ -126,6 +126,8 @@ class StopSignalPart(Part):
             if why == STOPPED_ALONE:
                 device = self._local_device.device
                 do = f"run `flockmq setting set {STOP_SETTING} null --device {device}` to resume"
+            elif why != STOPPED:
+                do = "wait a few seconds; if it stays stopped, run `flockmq swarm go` again"
             if not self._motors_have_stopped:
                 what, why = "is told to stop", f"{why}, but the motors are not reported as stopped"
             yield ProblemFinding(STOP, f"the {self._noun} {what}", why, do, NOTE)

@@ -35,7 +35,8 @@ if TYPE_CHECKING:
 
 STOPPED: Final = "an operator has stopped the swarm"
 STOPPED_ALONE: Final = "an operator has stopped this robot alone"
-LIFTED: Final = "its stop is lifted, but it has had no permit since"
+CATCHING_UP: Final = "its stop is lifted, and it is checking that its neighbours have no newer one"
+LIFTED: Final = "its stop is lifted, and it is waiting for a device with a permit to confirm that"
 NEW_BOARD: Final = "it is new, and no `go` has been sent with it present"
 STARTED: Final = "it has had no `go` since it started"
 THAWED: Final = "it has had no `go` since its device was frozen"
@@ -138,8 +139,7 @@ class Permit:
         """The reasons for which the device stops the robot, by cause."""
         signal = {}
         if self.was_stopped:
-            other = STOPPED_ALONE if self._has_own_stop else LIFTED
-            signal[OPERATOR_CAUSE] = STOPPED if self._has_site_stop else other
+            signal[OPERATOR_CAUSE] = self._why_stopped()
         elif self.is_new:
             signal[START_CAUSE] = NEW_BOARD
         elif not (self.is_held or self._drives_alone):
@@ -150,6 +150,13 @@ class Permit:
     def reasons(self) -> dict[str, str]:
         """All reasons for which the robot may not move, by cause."""
         return self.signal | ({JOYSTICK_CAUSE: AWAITS_JOYSTICK} if self.awaits_joystick else {})
+
+    def _why_stopped(self) -> str:
+        if self._has_site_stop:
+            return STOPPED
+        if self._has_own_stop:
+            return STOPPED_ALONE
+        return LIFTED if self._is_caught_up else CATCHING_UP
 
     def _take(self) -> None:
         self.is_held, self._is_listed, self.request = True, False, ""

@@ -99,3 +99,12 @@ def test_robot_that_is_stopped_alone_or_blind_still_passes_the_permit_on():
     permit.on_go([permit.start], sent_at=permit.start)
     assert permit.reasons == {"operator": STOPPED_ALONE, "model": "it is dark"}
     assert permit.may_grant
+
+
+def test_robot_whose_stop_is_lifted_names_the_step_that_it_waits_for():
+    permit = started()
+    stop_and_lift(permit)
+    permit.follow_links(is_caught_up=False)
+    assert "its neighbours have no newer one" in permit.reasons["operator"]
+    permit.follow_links(is_caught_up=True)
+    assert "waiting for a device with a permit" in permit.reasons["operator"]

@@ -6,13 +6,16 @@ import pytest
 
 from flockmq.device import Device
 from flockmq.features.http.part import HttpPart
+from flockmq.testing import LocalFleet
 from flockmq_agent.contract.local_topics import MOTORS_TOPIC
 from flockmq_agent.contract.messages import Inference, ModelStatus, encode
 from flockmq_agent.contract.payloads.problem import NOTE, Problem
 from flockmq_agent.contract.payloads.resources import STOP_OFF
+from flockmq_agent.fleet.stop_signal.keeper import PermitKeeper
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.topics.topic_names import model_status_topic
-from tests.agent.fleet.stop_signal.robots import with_permit
+from tests.agent.fleet.stop_signal.robots import GO, STOP, order, with_permit
+from tests.features.hall.commands.robots import curve_settings
 from tests.features.http.page.pages import heartbeat, repeating, resources, status
 
 pytestmark = pytest.mark.slow
@@ -55,6 +58,25 @@ def test_rover_has_a_speed_only_while_its_motors_follow_the_model(in_browser, tm
     in_browser(story)
 
 
+def test_rover_whose_stop_is_lifted_says_what_it_waits_for(in_browser, tmp_path):
+    async def story(page):
+        async with LocalFleet(sends_go=False) as fleet:
+            rover = await fleet.add_device(curve_settings() | {"http": {"port": 0}})
+            await order(rover, STOP)
+            rover._parts.require(PermitKeeper).permit.on_go = lambda *_: (
+                None
+            )  # as if it is sent elsewhere
+            await order(rover, GO)
+            await page.goto(rover.report()["http"]["address"])
+            verdict = page.locator("#verdict")
+            await verdict.filter(has_text="its stop is lifted").wait_for()
+            text = await verdict.text_content()
+            assert "waiting for a device with a permit to confirm that" in text
+            assert "if it stays stopped" in text
+
+    in_browser(story)
+
+
 def test_crashed_agent_replaces_the_speed_and_the_reasons_that_it_causes(run, tmp_path):
     told = {"stop": STOP_OFF}
 
@@ -70,7 +92,7 @@ def test_crashed_agent_replaces_the_speed_and_the_reasons_that_it_causes(run, tm
             told["problems"] = (Problem("agent", "the agent has restarted", NOTE),)
             await row.get_by_text("speed 0.5").wait_for(state="hidden")
             told["problems"] = (Problem("agent", "the agent has crashed"),)
-            told["stop_reasons"] = {"model": "it needs pose in [floor]"}
+            told["stop_reasons"] = {"model": "it has no current pose"}
             await row.get_by_text("may not move: the agent has crashed", exact=True).wait_for()
 
     run(story, tmp_path)
