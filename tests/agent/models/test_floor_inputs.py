@@ -72,6 +72,21 @@ def test_floor_without_scans_is_not_surveyed(monkeypatch):
     assert fields.floor.oldest() == (S // 4, "the pose of this device")
 
 
+@pytest.mark.parametrize(
+    ("own", "why"),
+    [
+        (None, "none has arrived yet"),
+        (OwnPose("hall", START_NS - 2 * S, (0, 0, 0)), "the last one is too old"),
+        (OwnPose("yard", START_NS, (0, 0, 0)), "is on the floor yard, not on hall"),
+    ],
+)
+def test_missing_pose_is_explained_by_its_cause(own, why):
+    world = world_of(scan(thing(1, 4, 0)))
+    world.floor_state.set_own_pose(own)
+    with pytest.raises(InputRefused, match=why):
+        values("floor/hall/nearest.distance_m", world)
+
+
 def test_own_pose_is_used_before_it_is_reported():
     world = world_of(pose(0, 0), scan(thing(1, 4, 0)))
     world.floor_state.set_own_pose(OwnPose("hall", START_NS, (1, 0, 0)))

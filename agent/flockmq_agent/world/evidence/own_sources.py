@@ -19,7 +19,7 @@ from flockmq_agent.world.floor.ground import EVERYWHERE, Need, Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.places import PLACE_KIND
 from flockmq_agent.world.state.own_programs import OBSTACLES
-from flockmq_agent.world.values.floor_values import NO_POSE
+from flockmq_agent.world.values.floor_values import NO_POSE_YET, OLD_POSE
 from flockmq_agent.world.values.paths import ValuePath
 from flockmq_agent.world.views.view import complete_ns
 
@@ -251,7 +251,7 @@ class OwnSources:
         """Yield the deadline of the robot's pose, if something is measured from it. No result precedes the first."""
         own = self._world.floor_state.own_pose
         if own and any(isinstance(need.where, Sector) for need in needs):
-            yield Deadline(own.expires_ns, own.problem or NO_POSE)
+            yield Deadline(own.expires_ns, own.problem or OLD_POSE)
 
     def of_all(self, now_ns: int) -> Iterator[Deadline]:
         """Yield the deadlines of all observers, cameras and readings of this device, and of its pose."""
@@ -259,7 +259,7 @@ class OwnSources:
         everything = [Need("", EVERYWHERE, frozenset())]
         yield from self.of_observers(everything, now_ns)
         if sensors.awaits_pose and self._world.floor_state.own_pose is None:
-            yield Deadline.missing(NO_POSE)
+            yield Deadline.missing(NO_POSE_YET)
         yield from self.of_pose(everything)
         for name in sensors.cameras:
             if state := self._blind_cameras.get(name):

@@ -19,7 +19,6 @@ from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.places import PLACE_KIND
 from flockmq_agent.world.floor.plan_points import PLAN_KINDS
 from flockmq_agent.world.floor.walking import ways_from
-from flockmq_agent.world.values.floor_values import NO_POSE
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
@@ -98,7 +97,8 @@ def _of_input(settings: Settings, need: Need, moment: FloorMoment) -> Iterator[D
     """Yield the deadlines of the objects on an input's ground, and of the parts of it that must not be unwatched."""
     where = need.where.limited(NEAR_M) if isinstance(need.where, Sector) else need.where
     if not (grounds := moment.grounds(where)):
-        yield Deadline.missing(moment.why_unwatched(where) if isinstance(where, str) else NO_POSE)
+        why = moment.why_unwatched(where) if isinstance(where, str) else moment.why_no_pose()
+        yield Deadline.missing(why)
         return
     for ground in grounds:
         yield from map(Deadline.missing, _blindness(need, moment, ground))
@@ -131,7 +131,7 @@ def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns:
     """Return the deadlines of the sector that must be watched wholly, as far as somebody can walk from it."""
     moment, sector = basis.moment_of(watched.frame), watched.sector
     if moment.pose is None:
-        return OfGround([Deadline.missing(NO_POSE)])
+        return OfGround([Deadline.missing(moment.why_no_pose())])
     floor = moment.floor
     scanned_kinds, object_kinds = _watched_kinds(watched, basis.moments, floor.hall)
 

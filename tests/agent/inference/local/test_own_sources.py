@@ -259,12 +259,13 @@ async def test_python_features_require_the_pose_from_the_start(problem):
     floor = {"frame": "hall", "pose": "pose"}
     async with Rig(Features(), model((1, 2)), sensors(floor=floor)) as rig:
         assert await rig.observe(1) == []
+        assert why_stopped(rig).endswith("none has arrived yet")
         locate(rig)
         assert await rig.observe(2) == [2]
         locate(rig, problem)
         await asyncio.sleep(0 if problem else 2)
         assert await rig.observe(3) == []
-        assert (problem or "no current pose") in why_stopped(rig)
+        assert (problem or "the last one is too old") in why_stopped(rig)
         locate(rig)
         assert await rig.observe(4) == [4]
 

@@ -8,7 +8,7 @@ from flockmq_agent.contract.payloads.floor import Unplaced
 from flockmq_agent.world.evidence.deadline import Deadline, NamedSources
 from flockmq_agent.world.evidence.floor_basis import FloorBasis
 from flockmq_agent.world.floor.ground import Need, Sector
-from flockmq_agent.world.values.floor_values import NO_POSE
+from flockmq_agent.world.values.floor_values import NO_POSE_YET
 from tests.agent.world.floor.reports import floor_of
 from tests.agent.world.floor_messages import layout, thing
 from tests.features.floor_tracker.simulation import box
@@ -123,7 +123,12 @@ async def test_gap_can_demand_a_value_of_the_other_sign():
 @pytest.mark.parametrize(
     ("where", "kinds", "pose", "why"),
     [
-        (Sector(4), (), None, NO_POSE),
+        (
+            Sector(4),
+            (),
+            None,
+            f"{NO_POSE_YET}; publish one, and add pose to [floor] if that key is missing",
+        ),
         (Sector(4), (), (0, 0, 0), "no observer scans the ground near this device"),
         ("press", ("person",), None, "no observer scans the zone press for person"),
         ("dock", (), None, "the floor hall has no zone dock; its zones are: press"),
