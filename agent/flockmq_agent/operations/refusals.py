@@ -14,7 +14,6 @@ import msgspec
 from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.runtime import get_logger
-from flockmq_broker.api.topics import REFUSED_TOPIC
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -48,12 +47,11 @@ class RecentRefusals:
         """By topic, the latest last."""
         self._count = 0
 
-    def on_local_message(self, message: Delivered, _: object) -> None:
-        """Add the refusal that a message on `REFUSED_TOPIC` reports, and ignore all other messages."""
-        if message.topic == REFUSED_TOPIC:
-            with suppress(msgspec.DecodeError):  # a program of this process may publish anywhere
-                refusal = msgspec.json.decode(message.payload, type=_Refusal)
-                self.add(refusal.topic, refusal.reason, refusal.remedy)
+    def on_refusal(self, message: Delivered, _: object) -> None:
+        """Add the refusal that a message on `REFUSED_TOPIC` reports."""
+        with suppress(msgspec.DecodeError):  # a program of this process may publish anywhere
+            refusal = msgspec.json.decode(message.payload, type=_Refusal)
+            self.add(refusal.topic, refusal.reason, refusal.remedy)
 
     def add(self, topic: str, reason: str, remedy: str) -> None:
         """List a refusal. It is logged only if its topic is new and the list has room, so no agent floods the log."""

@@ -56,7 +56,7 @@ class LearningPart(Part):
             self._requests = TeachingRequests(self.learner, context.local_device)
 
     def listens(self) -> Listeners:
-        return {"local": self._on_local, "lesson": self._on_lesson}
+        return {TEACH_TOPIC: self._on_request, "lesson": self._on_lesson}
 
     async def stop(self) -> None:
         if self._requests is not None:
@@ -75,9 +75,7 @@ class LearningPart(Part):
             report = self.learner.report() if self.learner else {"problem": NO_LEARNING}
             yield LABELS_TOPIC, orjson.dumps(report), 1
 
-    def _on_local(self, message: Delivered, _: object) -> None:
-        if message.topic != TEACH_TOPIC:
-            return
+    def _on_request(self, message: Delivered, _: object) -> None:
         if self._requests is None:
             self._context.local_device.publish_local(TAUGHT_TOPIC, {"problem": NO_LEARNING})
         else:

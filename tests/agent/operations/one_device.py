@@ -119,7 +119,10 @@ class OneDevice:
         self._retained[message.topic] = message.payload
         outcome = self.world.apply(message, time.monotonic_ns())
         for part in self.parts.values():
-            if listener := part.listens().get(classify(message.topic).name):
+            listeners = part.listens()
+            if listener := listeners.get(
+                message.topic, listeners.get(classify(message.topic).name)
+            ):
                 listener(message, outcome)
 
     def hear_refusal(self, topic):

@@ -32,10 +32,10 @@ class Part:
     """A feature of a device."""
 
     def listens(self) -> Listeners:
-        """Return the part's listeners, keyed by topic class or by event type.
+        """Return the part's listeners, keyed by topic class, by a filter below `local/`, or by event type.
 
-        A listener for a topic class, such as `sensor`, receives each message of this site and the `Outcome` of
-        applying it to the world. A listener for an event type receives the event.
+        A listener for a topic class, such as `sensor`, or for a filter receives each message of this site and the
+        `Outcome` of applying it to the world. A listener for an event type receives the event.
         """
         return {}
 

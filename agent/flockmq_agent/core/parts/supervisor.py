@@ -13,15 +13,16 @@ import time
 from collections import defaultdict
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
 
 from flockmq_agent.core.parts.backlog import LATE_NS, ReportBacklog
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent, LateReadingsEvent, OtherSiteEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.world.outcomes import Outcome
+from flockmq_broker.api.node import remember
 from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of
-from flockmq_broker.api.topics import READING_MS, TABLE, classify, is_of_other_site
+from flockmq_broker.api.topics import READING_MS, TABLE, classify, is_of_other_site, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -114,6 +115,9 @@ class _SupervisedPart:
         return None
 
 
+_Listener: TypeAlias = "tuple[_SupervisedPart, Callable[..., None]]"
+
+
 class PartSupervisor:
     """Supervises the parts of one device. Most methods call the `Part` method of the same name on every part.
 
@@ -133,7 +137,12 @@ class PartSupervisor:
         """The prefixes of the topics that the world and the parts use."""
         self.ends_batch: Callable[[str], bool] | None = None
         """Returns whether parts must see the world after a message on a topic, before the next one changes it."""
-        self._listeners: dict[str | type, list[tuple[_SupervisedPart, Callable[..., None]]]] = {}
+        self._listeners: dict[type, list[_Listener]] = {}
+        """By the type of their events."""
+        self._topic_listeners: list[tuple[str, _Listener]] = []
+        """Each with its topic class or filter."""
+        self._by_topic: dict[str, list[_Listener]] = {}
+        """A cache of the listeners of recent topics."""
 
     def add(self, name: str, part: Part) -> None:
         """Add a part. Call this before `start`, unless the part has only routes.
@@ -150,15 +159,19 @@ class PartSupervisor:
         prefixes = tuple(part.subscribes())
         self.prefixes += prefixes
         for what, listener in part.listens().items():
-            if what == "local":
+            if not isinstance(what, str):
+                self._listeners.setdefault(what, []).append((supervised, listener))
+                continue
+            if what.partition("/")[0] == "local":
                 self.prefixes += ("local/",)
             elif what == "other" and not prefixes:
                 self.prefixes += ("",)
-            if isinstance(what, str) and all(row.name != what for row in TABLE):
+            elif all(row.name != what for row in TABLE):
                 raise ValueError(
                     f"{name} listens to {what}, which is not a topic class in topics.md"
                 )
-            self._listeners.setdefault(what, []).append((supervised, listener))
+            self._topic_listeners.append((what, (supervised, listener)))
+        self._by_topic.clear()
 
     # `kind` is a class. It is not annotated as `type[PartT]`, for which mypy refuses protocols.
     def find(self, kind: Callable[..., PartT]) -> PartT | None:
@@ -225,18 +238,29 @@ class PartSupervisor:
             self._apply(batch)
 
     def _apply(self, batch: Sequence[Delivered]) -> None:
-        outcomes, listeners = self._world.apply_batch(batch, time.monotonic_ns()), self._listeners
-        if BatchEvent in listeners:
+        outcomes = self._world.apply_batch(batch, time.monotonic_ns())
+        if BatchEvent in self._listeners:
             self.emit(BatchEvent(batch, outcomes))
         for message, outcome in zip(batch, outcomes, strict=True):
             if outcome is _IGNORED and is_of_other_site(message.topic, self._world.site):
                 self.emit(OtherSiteEvent(message))
                 continue
-            for supervised, listener in listeners.get(classify(message.topic).name, ()):
+            for supervised, listener in self._listeners_of(message.topic):
                 try:
                     listener(message, outcome)
                 except Exception as error:  # noqa: BLE001 - the guard records it; `with` would cost two calls per message
                     supervised.note(error)
+
+    def _listeners_of(self, topic: str) -> list[_Listener]:
+        if (known := self._by_topic.get(topic)) is not None:
+            return known
+        topic_class = classify(topic).name
+        listeners = [
+            listener
+            for what, listener in self._topic_listeners
+            if what == topic_class or ("/" in what and topic_matcher(what)(topic))
+        ]
+        return remember(self._by_topic, topic, listeners)
 
     def emit(self, event: object) -> None:
         """Dispatch one of the events of `events.py` to its listeners."""

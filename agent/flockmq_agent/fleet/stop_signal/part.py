@@ -88,7 +88,7 @@ class StopSignalPart(Part):
         return {
             StopEvent: self._on_stop,
             PermitEvent: lambda _: self._publish(),
-            "local": self._on_local,
+            MOTORS_TOPIC: self._on_motors,
         }
 
     async def start(self) -> None:
@@ -172,8 +172,8 @@ class StopSignalPart(Part):
             self._permit.sensors = stop.why
             self._publish()
 
-    def _on_local(self, message: Delivered, _: object) -> None:
-        if message.topic != MOTORS_TOPIC or message.rebuild:
+    def _on_motors(self, message: Delivered, _: object) -> None:
+        if message.rebuild:
             return
         try:
             motors = msgspec.json.decode(message.payload, type=MotorsReport)

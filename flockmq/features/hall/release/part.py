@@ -59,7 +59,7 @@ class ReleasePart(Part):
         self._last_ignored: tuple[str, bytes] | None = None
 
     def listens(self) -> Listeners:
-        return {"local": self._on_local}
+        return {f"{RELEASE_TOPIC}/#": self._on_request}
 
     async def start(self) -> None:
         self._calls.serve(RELEASE_SERVICE, self._serve)
@@ -82,8 +82,8 @@ class ReleasePart(Part):
             problem = f"{robot} was not released ({error}); check its name in `flockmq status`, or {locally}"
         return ReleaseAnswer(robot, problem)
 
-    def _on_local(self, message: Delivered, _: object) -> None:
-        if message.rebuild or not message.topic.startswith(RELEASE_TOPIC):
+    def _on_request(self, message: Delivered, _: object) -> None:
+        if message.rebuild:
             return
         robot = robot_to_release(message.topic)
         if not robot and message.topic != RELEASE_TOPIC:

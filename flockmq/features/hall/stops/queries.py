@@ -24,13 +24,13 @@ class StopQueries(Part):
         self._queries: asyncio.Queue[bytes] = asyncio.Queue(QUERIES_MAX)
 
     def listens(self) -> Listeners:
-        return {"local": self._on_local}
+        return {EXPLAIN_TOPIC: self._on_query}
 
     def runs(self) -> PartTasks:
         return {"queries about stops": self._explain}
 
-    def _on_local(self, message: Delivered, _: object) -> None:
-        if message.topic == EXPLAIN_TOPIC and not self._queries.full():
+    def _on_query(self, message: Delivered, _: object) -> None:
+        if not self._queries.full():
             self._queries.put_nowait(message.payload)
 
     async def _explain(self) -> None:
