@@ -82,7 +82,7 @@ class StandInNode:
         self.clock_state = SimpleNamespace(may_lag=False, is_synchronised=True)
         self.read_back = SimpleNamespace(prefixes=(), merged_prefixes=(), listeners=[], take=list)
         self.settings = SimpleNamespace(set_fleet_size=_nothing)
-        self.statistics = lambda: SimpleNamespace(mesh=SimpleNamespace(peers=()))
+        self.steps, self.neighbour_statistics = SimpleNamespace(are_steady=False), tuple
         self.tell_subscribers, self.take_dated_events = _nothing, dict
 
     def subscribe(

@@ -186,6 +186,7 @@ class DeviceModels:
             describe_mismatch,
             partial(self._documents.restore, topic),
             protect,
+            self._local_device.node.seconds_to_tick,
             describe_silenced,
             inputs or ModelInputs(),
             partial(self._watch_agents, model),

@@ -17,7 +17,7 @@ from flockmq_agent.contract.text.names import short_hash
 from flockmq_broker.api.runtime import StoredValue
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from pathlib import Path
 
     from flockmq_agent.sensors.runner import SilenceWatch
@@ -58,11 +58,11 @@ class RegularReadings:
                     watches[name].expect(reading, interval_s, time.monotonic())
                     self._written.add((name, reading))
 
-    async def run(self) -> None:
+    async def run(self, seconds_to_tick: Callable[[float], float]) -> None:
         """Save changes until cancelled."""
         while True:
             has_written = await self.write()
-            await asyncio.sleep(PAUSE_S if has_written else CHECK_S)
+            await asyncio.sleep(seconds_to_tick(PAUSE_S if has_written else CHECK_S))
 
     async def write(self) -> bool:
         """Write the file if the set of periodic readings has changed. Return whether it had changed."""

@@ -137,7 +137,7 @@ class SensorsPart(Part, ReadsClientTopics):
     def listens(self) -> Listeners:
         alerts = {"alert": self._keep_field} if self._forgetting else {}
         readings = {"sensor": self._program_readings.hear} if self._has_features else {}
-        return {"obstacle": self._resume, "local": self._on_local, **alerts, **readings}
+        return {"obstacle": self._resume, f"{SCAN_TOPIC}#": self._on_scan, **alerts, **readings}
 
     async def start(self) -> None:
         self._is_started = True
@@ -151,7 +151,9 @@ class SensorsPart(Part, ReadsClientTopics):
             return runs
         if self._parts.has_listeners(SilentReadingsEvent):
             runs["silent readings"] = self._emit_silent
-        return runs | {"regular readings": self._regular.run}
+        return runs | {
+            "regular readings": partial(self._regular.run, self._context.node.seconds_to_tick)
+        }
 
     async def stop(self) -> None:
         await self._regular.write()
@@ -213,11 +215,11 @@ class SensorsPart(Part, ReadsClientTopics):
             publishing.observations.on_reading = self._program_readings.sensor_clocks.append
         return publishing
 
-    def _on_local(self, message: Delivered, _: object) -> None:
+    def _on_scan(self, message: Delivered, _: object) -> None:
         """Pass a program's scan to the sensor of its topic, which the first scan creates."""
-        name = observer_of(message.topic)
-        if not name or message.rebuild:
+        if message.rebuild:
             return
+        name = observer_of(message.topic)
         if name in self._context.sensors or name == UNNAMED:
             why = f"{message.topic} has the name of a sensor; choose another last level"
         elif name not in self._sensors and len(self._sensors) >= SENSORS_MAX:
@@ -284,7 +286,7 @@ class SensorsPart(Part, ReadsClientTopics):
                     watch.silent(time.monotonic()) if is_fine else watch.reading_names()
                 )
             self._parts.emit(SilentReadingsEvent(sorted(silent_names)))
-            await asyncio.sleep(SILENCE_CHECK_S)
+            await asyncio.sleep(self._context.node.seconds_to_tick(SILENCE_CHECK_S))
 
     def _in_sight_of_others(self, name: str) -> int:
         """Return how many obstacles all sensors except `name` have in sight."""

@@ -46,6 +46,6 @@ class StaleTopicCleaner(Part):
             deleted = [local_device.delete(topic) for topic in topics if topic not in self._in_use]
             if all(deleted) and not was_joining:
                 return
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(node.seconds_to_tick(AGAIN_S))
             while node.joining:  # noqa: ASYNC110 - the mesh has no event for the end of joining
-                await asyncio.sleep(AGAIN_S)
+                await asyncio.sleep(node.seconds_to_tick(AGAIN_S))

@@ -84,4 +84,5 @@ class PowerPart(Part):
             else:
                 self._sensor = sensor.name
                 self._samples.append(_Sample(time.monotonic(), watts, self._results()))
-            await asyncio.sleep(SAMPLE_S if sensor or had_sensor else SEARCH_S)
+            search_s = self._context.node.seconds_to_tick(SEARCH_S)
+            await asyncio.sleep(SAMPLE_S if sensor or had_sensor else search_s)

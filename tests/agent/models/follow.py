@@ -232,6 +232,7 @@ class FollowerHarness:
                 lambda: self.follower._topic_payload,
             ).restore,
             library.protect,
+            float,
             inputs=ModelInputs(results=lambda: ResultCounts(len(self.decided), self.withheld)),
             watch_agents=lambda: lambda _: self.agents,
         )

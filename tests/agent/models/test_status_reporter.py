@@ -18,7 +18,9 @@ def test_status_that_a_full_mesh_has_refused_is_published_later():
         tried.append(status.state)
         return len(tried) < 4
 
-    context = SimpleNamespace(inputs=ModelInputs(), publish_status=publish, clock_ms=int)
+    context = SimpleNamespace(
+        inputs=ModelInputs(), publish_status=publish, clock_ms=int, seconds_to_tick=float
+    )
     accepted = SimpleNamespace(
         manifest=SimpleNamespace(name="m", version="1"),
         sha256="",

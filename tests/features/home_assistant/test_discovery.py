@@ -462,6 +462,7 @@ async def test_description_is_deleted_later_if_the_mesh_is_full(tmp_path):
 
     node = SimpleNamespace(
         joining=False,
+        seconds_to_tick=float,
         retained=SimpleNamespace(entries=lambda _: [(*each, 1) for each in retained.items()]),
     )
     local_device = SimpleNamespace(node=node, site="town", device="lot-1", delete=delete)

@@ -30,7 +30,7 @@ class LinkTopics:
     def publish_changes(self) -> None:
         """Publish changed links and delete stale ones. Called every few seconds."""
         world = self._world.snapshot()
-        peers = self._local_device.node.statistics().mesh.peers
+        peers = self._local_device.node.neighbour_statistics()
         for link in self._updates.changes(peers, world, time.monotonic()):
             self._publish(link)
         for device, neighbour in self._updates.stale(world, time.monotonic_ns()):

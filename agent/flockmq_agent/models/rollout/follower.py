@@ -155,7 +155,7 @@ class ModelFollower:
     ) -> None:
         self._client = client
         self._library = library
-        self._protect = context.protect
+        self._protect, self._seconds_to_tick = context.protect, context.seconds_to_tick
         self._acceptance = acceptance
         self._topic_payload = b""
         self._checked = True
@@ -292,8 +292,8 @@ class ModelFollower:
         beside = [
             start_task(self._reporter.keep_current(), "keeping the model's status current"),
             *(
-                start_task(_repeat(step, pause_s), step.__name__)
-                for step, pause_s in (
+                start_task(_repeat(step, partial(self._seconds_to_tick, period_s)), step.__name__)
+                for step, period_s in (
                     (self._recheck_expired, FETCH_RETRY_S),
                     (self._complete_version, FETCH_RETRY_S),
                     (self._report_idle, IDLE_CHECK_S),
@@ -706,11 +706,13 @@ class ModelFollower:
             self._reporter.republish()
 
 
-async def _repeat(step: Callable[[], Coroutine[None, None, None]], pause_s: float) -> None:
+async def _repeat(
+    step: Callable[[], Coroutine[None, None, None]], pause_s: Callable[[], float]
+) -> None:
     """Run a step periodically until cancelled. Failures, such as a lack of threads, are logged and retried."""
     problem = ""
     while True:
-        await asyncio.sleep(pause_s)
+        await asyncio.sleep(pause_s())
         try:
             await step()
         except Exception as error:

@@ -39,6 +39,8 @@ class FollowerContext(NamedTuple):
     """Given a winning and a losing manifest, republishes the winner while the model's topic retains the loser."""
     protect: Callable[..., Awaitable[None]]
     """Protects the files with these digests from eviction, because the running version needs them."""
+    seconds_to_tick: Callable[[float], float]
+    """See `NodeCore.seconds_to_tick`."""
     describe_silenced: Callable[[ModelInfo, ModelInfo | None], str] = lambda *_: ""
     """Given the new and the running model, describes a rule, command or input that the change would break, if any."""
     inputs: ModelInputs = ModelInputs()

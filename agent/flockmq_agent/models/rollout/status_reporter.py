@@ -133,7 +133,7 @@ class ModelStatusReporter:
                 self.republish()
             elif self._needs_republish:
                 self.republish()
-            await asyncio.sleep(STATUS_INTERVAL_S)
+            await asyncio.sleep(self._context.seconds_to_tick(STATUS_INTERVAL_S))
 
     def report_refusal(self, error: ManifestRefusedError, *, announce: bool) -> None:
         """Count a refused manifest and publish the refusal.

@@ -110,7 +110,7 @@ class SearchPart(Part):
                 before, self._published = self._published, self._progress()
                 if self._published != before:
                     self._node.publish_nowait(self._progress_topic, self._published)
-            await asyncio.sleep(PERIOD_S)
+            await asyncio.sleep(self._node.seconds_to_tick(PERIOD_S))
 
     def _correct_ages(self) -> None:
         """Take the tiles' ages from the broker, which may learn later how long this device was switched off."""

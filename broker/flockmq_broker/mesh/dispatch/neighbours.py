@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.admission.name_search import NameSearch
     from flockmq_broker.mesh.dispatch.control_handler import ControlHandler
     from flockmq_broker.mesh.forwarding.attachments import Attachments
+    from flockmq_broker.mesh.link.peer import PeerStatistics
     from flockmq_broker.mesh.state import MeshState
 
 
@@ -45,6 +46,11 @@ class Neighbours:
     def outruns_fast_link(self, now_ns: int) -> bool:
         """Return whether even a fast link cannot keep up, so that QoS 0 publishers must pause or lose messages."""
         return any(peer.is_outrun(now_ns) for peer in self._state.peers.values())
+
+    def statistics(self) -> tuple[PeerStatistics, ...]:
+        """Return the state of each link, in the order of the neighbours' names."""
+        peers = self._state.peers
+        return tuple(peers[name].statistics() for name in sorted(peers))
 
     def is_sending(self) -> bool:
         """Return whether a paced link has not yet carried all that is queued for it, apart from light traffic."""

@@ -55,6 +55,7 @@ def collect_statistics(
     validator: BundleValidator,
     reconciler: Reconciler,
     expiry: RetainedExpiry,
+    peers: tuple[PeerStatistics, ...],
 ) -> MeshStatistics:
     """Return the counters since the start."""
     return MeshStatistics(
@@ -71,7 +72,7 @@ def collect_statistics(
         log_bundles=len(state.log),
         log_bytes=state.log.size_bytes,
         retained=state.retained.live,
-        peers=tuple(state.peers[name].statistics() for name in sorted(state.peers)),
+        peers=peers,
         differing=reconciler.differing(),
         ahead=expiry.stamped_ahead(),
         returned=state.returned.topics(),

@@ -142,7 +142,7 @@ class MeshTimers:
         """Run everything that is due."""
         state = self._state
         was_paused = now_ns - self._next_housekeeping_ns > _PAUSED_NS
-        lags = state.lag.lags
+        lags, has_housekeeping = state.lag.lags, now_ns >= self._next_housekeeping_ns
         for peer in state.peers.values():
             if lags != peer.frame_builder.lags:
                 peer.set_lags(now_ns, here=lags, there=peer.lateness.neighbour_lags)
@@ -152,7 +152,7 @@ class MeshTimers:
             if now_ns - peer.last_received_ns >= peer.timeout_ns:
                 hint = "" if peer.established else " from the start; is it a flockmq device?"
                 state.close_link(peer, f"silent for {peer.timeout_ns // MS} ms{hint}")
-            if now_ns >= peer.ping_due_ns:
+            if now_ns >= peer.ping_due_ns or (has_housekeeping and peer.is_measured_soon(now_ns)):
                 peer.send_ping(now_ns)
                 self._attachments.on_ping_sent(peer, now_ns)
                 if not peer.established:
@@ -179,7 +179,7 @@ class MeshTimers:
         self._control_handler.repair_gaps(now_ns)
         self._reconciler.on_timer(now_ns)
         self._unicast.resend_due(now_ns)
-        if now_ns >= self._next_housekeeping_ns:
+        if has_housekeeping:
             self._next_housekeeping_ns = self.seconds.end_ns(HOUSEKEEPING_MS * MS, now_ns)
             self._run_housekeeping(now_ns)
 

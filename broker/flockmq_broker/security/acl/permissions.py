@@ -207,7 +207,9 @@ class OriginPermissions:
         return Authorisation("", allowed, refused) if refused else None
 
     def may_publish(self, origin: str, topic: str, payload: bytes, rank: int) -> bool:
-        """Return whether a device may be the origin of a retained value."""
+        """Return whether a device may be the origin of a retained or a latest value."""
+        if topic in self._allowed_topics.get(origin, ()):
+            return True
         if needs_signature(topic):
             return self._accepts(topic, payload, rank)
         return origin_may_publish(origin, topic, payload, rank)

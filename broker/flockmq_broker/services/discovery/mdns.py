@@ -98,6 +98,7 @@ class Mdns:
         lost: Called with the id of a device that withdrew its announcement, or has not repeated it for over an hour.
         clients: The endpoints to announce to MQTT clients; None: announce nothing to them.
         is_on_mesh: Returns whether a device's messages arrive, so that there is no need to look for it.
+        seconds_to_tick: See `NodeCore.seconds_to_tick`.
     """
 
     def __init__(
@@ -108,11 +109,12 @@ class Mdns:
         clients: ClientEndpoints | None = None,
         on_medium: Callable[[str, int], None] = lambda _device, _medium: None,
         is_on_mesh: Callable[[str], bool] = lambda _device: False,
+        seconds_to_tick: Callable[[float], float] = lambda period_s: period_s,
     ) -> None:
         self._service = service
         self._found = found
         self._lost = lost
-        self._is_on_mesh = is_on_mesh
+        self._is_on_mesh, self._seconds_to_tick = is_on_mesh, seconds_to_tick
         self._medium = UNKNOWN
         self._has_new_medium = asyncio.Event()
         self._on_medium = on_medium
@@ -197,7 +199,9 @@ class Mdns:
         on_answer = partial(
             self._service_changed, zeroconf, SERVICE_TYPE, state_change=ServiceStateChange.Updated
         )
-        await RepeatedQuery(zeroconf, SERVICE_TYPE, self._names, self._is_on_mesh, on_answer).run()
+        await RepeatedQuery(
+            zeroconf, SERVICE_TYPE, self._names, self._is_on_mesh, on_answer, self._seconds_to_tick
+        ).run()
 
     async def _announce_to_clients(self, zeroconf: AsyncZeroconf, own: AsyncServiceInfo) -> None:
         if self.client_names is None:
@@ -212,7 +216,7 @@ class Mdns:
 
     async def _wait_for_address_change(self) -> None:
         while True:
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(self._seconds_to_tick(AGAIN_S))
             self._report_departed()
             addresses = await own_addresses(self._service.host)
             if addresses != self._addresses:

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from flockmq_broker.base.runtime.completion import cancel_and_wait
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.base.runtime.throttle import Throttle
 from flockmq_broker.base.runtime.time_limits import wait_for_event
 from flockmq_broker.mesh.events import DeliveryEvent, Event
 from flockmq_broker.mesh.link.link_role import NEUTRAL, SPARE, UNKNOWN, USE_NAMES, WIRED, WIRELESS
@@ -249,13 +250,14 @@ class Neighbourhood:
     # Background tasks.
 
     async def _keep_choosing(self) -> None:
+        throttle = Throttle(CHOOSE_S_MIN)
         while True:
+            await throttle.wait()
+            self._changed.clear()
             self._follow_medium()
             if self._settings.kind != "static":
                 self._choose()
-            await asyncio.sleep(CHOOSE_S_MIN)
             await wait_for_event(self._changed, self._node.seconds_to_tick(CHOOSE_S))
-            self._changed.clear()
 
     def _follow_medium(self) -> None:
         """Tell mDNS this device's medium, and the topology and the mesh whether it counts."""
@@ -371,8 +373,9 @@ class Neighbourhood:
                 settings.clients_host, node.port, tls_port, settings.mqtt_name
             )
         self._mdns = Mdns(
-            service, self._on_found, self._on_lost, clients, self._on_medium, self._is_on_mesh
-        )
+            service, self._on_found, self._on_lost, clients, self._on_medium, self._is_on_mesh,
+            self._node.seconds_to_tick,
+        )  # fmt: skip
         self._mdns.set_medium(self._medium)
         await self._mdns.run()
 
@@ -444,7 +447,7 @@ class Neighbourhood:
         )
 
     def _linked(self) -> dict[str, PeerStatistics]:
-        return {peer.name: peer for peer in self._node.statistics().mesh.peers}
+        return {peer.name: peer for peer in self._node.neighbour_statistics()}
 
     def _spawn(self, coroutine: Coroutine[None, None, None], name: str) -> None:
         self._tasks.append(start_task(coroutine, f"{self._node.device} {name}"))

@@ -51,6 +51,7 @@ class RepeatedQuery:
         is_on_mesh: Returns whether a device's messages arrive.
         on_answer: Called with the instance name of a device that has answered, but is not on the mesh. The browser
             does not report an answer that it has cached already.
+        seconds_to_tick: See `NodeCore.seconds_to_tick`.
     """
 
     def __init__(
@@ -60,12 +61,13 @@ class RepeatedQuery:
         devices: Mapping[str, str],
         is_on_mesh: Callable[[str], bool],
         on_answer: Callable[[str], None],
+        seconds_to_tick: Callable[[float], float],
     ) -> None:
         self._zeroconf = zeroconf
         self._service_type = service_type
         self._devices = devices
         self._is_on_mesh = is_on_mesh
-        self._on_answer = on_answer
+        self._on_answer, self._seconds_to_tick = on_answer, seconds_to_tick
         self._reviewed_ms = current_time_millis()
 
     async def run(self) -> None:
@@ -80,9 +82,9 @@ class RepeatedQuery:
     async def _wait_for_turn(self) -> list[DNSPointer]:
         """Wait until a query is due, and return its known answers. The wait shortens if the group shrinks."""
         steps = 0
-        step_ms = QUERY_MS * random.uniform(0.5, 1.5)  # noqa: S311 - jitter, nothing secret
+        step_s = round(QUERY_MS / 1_000 * random.uniform(0.5, 1.5))  # noqa: S311 - jitter, nothing secret
         while True:
-            await asyncio.sleep(step_ms / 1_000)
+            await asyncio.sleep(self._seconds_to_tick(step_s))
             known_answers = self._review_answers()
             others = sum(pointer.alias in self._devices for pointer in known_answers)
             steps += 1

@@ -85,11 +85,11 @@ class LogCompactor:
         self._frozen_size_bytes = 0
         """The size of the log when its disk became nearly full; 0 while the disk has space."""
 
-    async def keep(self) -> None:
+    async def keep(self, seconds_to_tick: Callable[[float], float]) -> None:
         """Enforce the limits periodically, until cancelled."""
         while True:
             for _ in range(CHECKS_PER_COUNT):
-                await asyncio.sleep(CHECK_S)
+                await asyncio.sleep(seconds_to_tick(CHECK_S))
                 await self.enforce_limits()
             self._log.store_counts()
 

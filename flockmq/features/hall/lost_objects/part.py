@@ -53,7 +53,7 @@ class LostObjectsPart(Part):
 
     def __init__(self, context: PartContext) -> None:
         self._floor, self._device = context.world.floor_state, context.local_device.device
-        self._world = context.world
+        self._world, self._node = context.world, context.node
         self._is_robot = bool(context.config.floor and context.config.floor.pose_reading)
         path = Path(context.config.state) / FILE
         self._file = StoredValue(path, list[LostTrack], [], "lost objects are forgotten")
@@ -114,7 +114,7 @@ class LostObjectsPart(Part):
         due_s = 0.0
         while True:
             before = set(map(_identity, self._lost.failed() + standing))
-            await asyncio.sleep(SAVE_S)
+            await asyncio.sleep(self._node.seconds_to_tick(SAVE_S))
             if time.monotonic() >= due_s:
                 now_standing = [lost for lost in self._lost.nearby() if lost.has_stood]
                 if not _are_alike(standing, now_standing):

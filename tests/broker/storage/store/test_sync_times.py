@@ -97,7 +97,7 @@ async def test_node_can_stop_just_when_a_checkpoint_is_due(tmp_path, steps):
     store = Store(tmp_path)
     store.boot()
     commits = Commits(store, Durability.PROCESS, lambda: None, lambda _: None)
-    keeping = asyncio.create_task(commits.keep())
+    keeping = asyncio.create_task(commits.keep(float))
     await asyncio.sleep(0)
     large = OwnBundle(3, (1, 1), b"h", bytes(JOURNAL_BYTES_MIN))
     assert commits.commit(MeshChanges(own=[large])) and store.crowded
