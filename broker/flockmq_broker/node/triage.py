@@ -1,8 +1,8 @@
 """Decides who waits for each event of a turn, and so how soon `turn.py` must handle it.
 
-- Reports, commands, own values, untracked obstacles, and the telemetry and tracked obstacles that are read here are
-  delivered ahead of the commit, so that a model which they wake starts first. Even the sample of a distant observer may
-  be news for a decision.
+- Reports, scans, commands, own values, untracked obstacles, and the telemetry and tracked obstacles that are read here
+  are delivered ahead of the commit, so that a model which they wake starts first. Even the sample of a distant observer
+  may be news for a decision.
 - Unread telemetry, tracked obstacles and counts, and operations that have had their effect, are deferred to the tick
   (`tick.py`). A robot that steps steadily (`steps.py`) delivers telemetry at once, and so needs no tick for it.
 - Any other event needs a flush, which also delivers all that is deferred.
@@ -21,7 +21,7 @@ from flockmq_broker.mesh.wire.fanout import LIMITED_FANOUT, mark_of
 from flockmq_broker.mesh.wire.traffic_classes import is_timely
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from flockmq_broker.topics.contract import Priority, Route, Writer, classify, delivery_policy
-from flockmq_broker.topics.device_topics import is_operation
+from flockmq_broker.topics.device_topics import SCAN_TOPIC, is_operation
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import Event
@@ -172,12 +172,12 @@ class Triage:
 def _may_precede_commit(event: Event) -> TypeGuard[DeliveryEvent]:
     """Return whether an event may be delivered before its commit.
 
-    That requires latest values, or live messages of a stream at QoS 0 or 1, with no retained value, will or notice
-    about clients.
+    That requires latest values, scans, or live messages of a stream at QoS 0 or 1, with no retained value, will or
+    notice about clients.
     """
     if (
         not isinstance(event, DeliveryEvent)
-        or (event.header is None and not event.is_direct)
+        or (event.header is None and not (event.is_direct or _has_scans(event)))
         or event.rebuild
         or event.is_will
     ):
@@ -195,6 +195,8 @@ def _kind_of(event: Event) -> int:
     if event.is_direct:
         return _LATEST_VALUES
     if (header := event.header) is None:
+        if _has_scans(event):
+            return _LATEST_VALUES
         return _OPERATIONS if all(map(_is_operation, event.messages)) else _OTHER
     if header.lane & RELIABLE:
         if mark_of(header) != LIMITED_FANOUT:
@@ -207,6 +209,17 @@ def _kind_of(event: Event) -> int:
         if message.flags & FLAG_RETAINED:
             return _OTHER
     return _LATEST_VALUES if is_timely(header) else _OTHER
+
+
+def _has_scans(event: DeliveryEvent) -> bool:
+    """Return whether local messages are scans, perhaps among the operations of the same step, and all at QoS 0."""
+    has_scans = False
+    for message in event.messages:
+        is_scan = message.topic.startswith(SCAN_TOPIC)
+        if message.qos or message.retained or not (is_scan or is_operation(message.topic)):
+            return False
+        has_scans |= is_scan
+    return has_scans
 
 
 def _is_operation(message: Message) -> bool:

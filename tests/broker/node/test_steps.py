@@ -11,6 +11,7 @@ from tests.broker.node.fleet import chain
 pytestmark = pytest.mark.virtual_time
 
 POSE = "flock/v1/home/sensor/a/pose"
+SCAN = "local/flockmq/scan/camera"
 OBSTACLE = "flock/v1/home/obstacle/b/person"
 
 
@@ -42,6 +43,24 @@ async def test_steady_steps_share_a_flush_each_second(nodes):
     await robot.step(3)
     robot.commits_s.clear()
     await robot.step(30)
+    assert len(robot.commits_s) == 3
+
+
+async def test_scan_of_a_step_is_delivered_at_once_before_its_pose_and_needs_no_commit(nodes):
+    robot, topics = nodes[0], []
+    robot.node.subscribe(
+        lambda batch: topics.extend(each.topic for each in batch),
+        prefixes=(SCAN, POSE),
+        waits_for_disk=False,
+    )
+    await robot.step(3)
+    robot.commits_s.clear()
+    for _ in range(30):
+        topics.clear()
+        robot.node.publish_nowait(SCAN, b"[]")
+        await robot.step(1, 0.001)
+        assert topics == [SCAN, POSE]
+        await asyncio.sleep(0.099)
     assert len(robot.commits_s) == 3
 
 
