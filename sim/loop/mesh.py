@@ -111,6 +111,7 @@ class StandInNode:
             subscribed=list,  # only the gateway follows the commands of others
         )
         self.stored_values = SimpleNamespace(restored=lambda _prefix: {})  # a run has no disk
+        self.steps = SimpleNamespace(are_steady=False)  # its robots have commands
         self._wills: list[Any] = []
         self.clients = SimpleNamespace(
             wills=SimpleNamespace(

@@ -147,7 +147,7 @@ class WaitingOperations:
     def outcome_of(self, operation: Operation) -> asyncio.Future[None] | None:
         """Return a future for the effect or refusal of an operation; None unless the operation is waiting.
 
-        A refusal goes only to that future. A caller that stops waiting cancels it, and the device then reports instead.
+        A refusal goes only to that future. If that has been cancelled, the device reports the refusal instead.
         """
         for pending in reversed(self._queues.get(operation.subject, ())):
             if pending.operation == operation and pending.outcome is None:

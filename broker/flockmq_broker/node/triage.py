@@ -212,7 +212,7 @@ def _kind_of(event: Event) -> int:
 
 
 def _has_scans(event: DeliveryEvent) -> bool:
-    """Return whether local messages are scans, perhaps among the operations of the same step, and all at QoS 0."""
+    """Return whether an event has scans and otherwise only operations, all at QoS 0."""
     has_scans = False
     for message in event.messages:
         is_scan = message.topic.startswith(SCAN_TOPIC)

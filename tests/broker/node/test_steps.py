@@ -12,6 +12,7 @@ pytestmark = pytest.mark.virtual_time
 
 POSE = "flock/v1/home/sensor/a/pose"
 SCAN = "local/flockmq/scan/camera"
+REPORT = "flock/v1/home/tracks/a/camera"
 OBSTACLE = "flock/v1/home/obstacle/b/person"
 
 
@@ -62,6 +63,30 @@ async def test_scan_of_a_step_is_delivered_at_once_before_its_pose_and_needs_no_
         assert topics == [SCAN, POSE]
         await asyncio.sleep(0.099)
     assert len(robot.commits_s) == 3
+
+
+async def test_model_starts_before_the_report_of_a_steps_scan_is_sent(nodes):
+    robot, neighbour = nodes
+    node, order, received = robot.node, [], []
+    neighbour.subscribe(received.extend, prefixes=(REPORT,))
+    loop, send = asyncio.get_running_loop(), node.links.send_frames
+    node.links.send_frames = lambda now_ns: order.append("send") or send(now_ns)
+
+    def track():
+        node.publish_nowait(REPORT, b'{"ttl_ms": 2000}')
+        node.send_now()
+
+    def wake(batch):
+        for message in batch:
+            loop.call_soon(track if message.topic == SCAN else lambda: order.append("model"))
+
+    node.subscribe(wake, prefixes=(SCAN, POSE), waits_for_disk=False)
+    await asyncio.sleep(0.03)
+    order.clear()
+    node.publish_nowait(SCAN, b"[]")
+    await robot.step(1, 0.02)
+    assert order[:2] == ["model", "send"]
+    assert len(received) == 1
 
 
 async def test_slow_poses_are_not_waited_for(nodes):

@@ -8,7 +8,7 @@ import time
 
 
 class Throttle:
-    """A least time between rounds. Unlike a pause after each round, it sets no timer unless the next one is early."""
+    """A minimum time between rounds. Unlike a pause after each one, it sets no timer unless the next one is early."""
 
     def __init__(self, interval_s: float) -> None:
         self._interval_s, self._began_s = interval_s, -math.inf
