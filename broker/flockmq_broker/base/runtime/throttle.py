@@ -1,4 +1,4 @@
-"""`Throttle`: keeps the rounds of a loop apart."""
+"""`Throttle`: limits how often a loop runs."""
 
 from __future__ import annotations
 

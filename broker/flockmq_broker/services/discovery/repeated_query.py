@@ -82,6 +82,7 @@ class RepeatedQuery:
     async def _wait_for_turn(self) -> list[DNSPointer]:
         """Wait until a query is due, and return its known answers. The wait shortens if the group shrinks."""
         steps = 0
+        # Ticks shorten a period to whole seconds, so rounding it first keeps the mean.
         step_s = round(QUERY_MS / 1_000 * random.uniform(0.5, 1.5))  # noqa: S311 - jitter, nothing secret
         while True:
             await asyncio.sleep(self._seconds_to_tick(step_s))
