@@ -1,7 +1,7 @@
 """Teammates on the simulated network: robots send each other their poses as datagrams, while things go wrong.
 
 Each round has one fault, during which no pose may come twice, out of order, or seem newer than it is, and none may
-be missing for long. In the calm time that follows, the links must carry no more than samples.
+be missing for long, nor may a heartbeat. In the calm time that follows, the links must carry only resource usage.
 """
 
 from __future__ import annotations
@@ -13,9 +13,11 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.mesh.clocks.peer_clock import PeerClock
 from flockmq_broker.mesh.delivery.delivery import BundleDelivery
 from flockmq_broker.mesh.forwarding.muting import Muting
+from flockmq_broker.mesh.forwarding.team import Team
 from flockmq_broker.mesh.forwarding.tree import BroadcastTrees
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.link.datagram_channel import Channel
+from flockmq_broker.mesh.link.shared_frames import is_heartbeat
 from flockmq_broker.mesh.tables.interests import UseLinks
 from sim.datagrams import DatagramNetwork, NoCipher
 from sim.device import NEVER_NS
@@ -45,6 +47,8 @@ AGES_MAX_MS: Final = {
 """By fault: the age that no robot's newest pose of another may reach. A restart itself takes 300 ms."""
 SETTLE_MS: Final = 10_000
 """Datagrams are distrusted for 5 s, and mutes then spread by one link a second."""
+SILENCE_MS_MAX: Final = 3_100
+"""The longest time between two heartbeats. A device counts as lost after 4 s or more."""
 HOUR_MS: Final = 3_600_000
 
 PLANTS: Final = {
@@ -56,6 +60,16 @@ PLANTS: Final = {
     ),
     "never-bundles": PlantedBug(
         "links carry only samples", "", Muting, "is_muted_by_all", lambda _: lambda *_: True
+    ),
+    "no-team": PlantedBug(
+        "links carry every heartbeat", "", Team, "carries", lambda _: lambda *_: False
+    ),
+    "lasting-team": PlantedBug(
+        "heartbeats stay on dead datagrams",
+        "",
+        Team,
+        "carries",
+        lambda _: lambda _team, _lane, messages, _now_ns: is_heartbeat(messages[0]),
     ),
     "repeats": PlantedBug(
         "a pose comes both ways", "", BundleDelivery, "_is_newest", lambda _: lambda *_: True
@@ -77,6 +91,7 @@ class _Poses(Watcher):
         self.violations: list[str] = []
         self._newest_ns: dict[tuple[str, str], int] = {}
         self._oldest_ns: dict[tuple[str, str], int] = defaultdict(int)
+        self._heartbeat_ns: dict[tuple[str, str], int] = {}
 
     def delivered(self, now_ns: int, device: str, event: DeliveryEvent) -> None:
         pair = device, event.origin
@@ -89,6 +104,10 @@ class _Poses(Watcher):
                     self.violations.append(f"a pose of {event.origin} seemed too new to {device}")
                 self._oldest_ns[pair] = max(self._oldest_ns[pair], now_ns - before_ns)
                 self._newest_ns[pair] = true_ns
+            elif "/heartbeat/" in message.topic:
+                if now_ns - self._heartbeat_ns.get(pair, now_ns) > SILENCE_MS_MAX * MS:
+                    self.violations.append(f"{device} has missed heartbeats of {event.origin}")
+                self._heartbeat_ns[pair] = now_ns
 
     def take_oldest_ms(self, now_ns: int) -> int:
         """Return the greatest age that a newest pose has reached, and start anew."""
@@ -118,9 +137,9 @@ class TeamRun:
         for fault in self._random.sample(list(AGES_MAX_MS), len(AGES_MAX_MS)):
             self._publish(SETTLE_MS)
             before = self._bundles()
-            self._publish(2_000)
-            # Each robot sends each other two heartbeats and a sample, and one more of either may fall into this time.
-            if (bundles := self._bundles() - before) > 4 * len(ROBOTS) * (len(ROBOTS) - 1):
+            self._publish(5_000)
+            # Each robot sends each other its resources once, and a relay may send a second copy.
+            if (bundles := self._bundles() - before) > 2 * len(ROBOTS) * (len(ROBOTS) - 1):
                 yield f"before {fault}: the links have carried {bundles} bundles"
             self._poses.take_oldest_ms(network.now_ns)
             network.after(self._random.uniform(0, PERIOD_MS), self._begin, fault)
@@ -152,11 +171,17 @@ class TeamRun:
     def _publish(self, for_ms: int) -> None:
         network = self._network
         for _ in range(for_ms // PERIOD_MS):
-            for name in [each for each in ROBOTS if network.devices[each].mesh is not None]:
+            for name in self._running():
                 network.publish(name, name, b"%d" % network.now_ns, lifetime_ms=2_500)
-                if network.now_ns // MS % 1_000 < PERIOD_MS:
-                    network.publish(name, "heartbeat", b"", priority=3, lifetime_ms=3_000)
-            network.run(PERIOD_MS)
+            network.run(PERIOD_MS // 2)
+            for kind, period_ms in ("heartbeat", 1_000), ("resources", 5_000):
+                for name in self._running() if network.now_ns // MS % period_ms < PERIOD_MS else ():
+                    topic = f"flock/v1/yard/{kind}/{name}"
+                    network.publish(name, topic, b"", priority=3, lifetime_ms=3_000)
+            network.run(PERIOD_MS // 2)
+
+    def _running(self) -> list[str]:
+        return [name for name in ROBOTS if self._network.devices[name].mesh is not None]
 
     def _begin(self, fault: str) -> None:
         network, (robot, other, *_) = self._network, ROBOTS

@@ -149,10 +149,10 @@ class MeshTimers:
                 self._tree.on_lateness(peer)
             if was_paused:
                 peer.excuse_silence(now_ns)
-            if now_ns - peer.last_received_ns >= peer.timeout_ns:
+            if now_ns - peer.alive_ns >= peer.timeout_ns:
                 hint = "" if peer.established else " from the start; is it a flockmq device?"
                 state.close_link(peer, f"silent for {peer.timeout_ns // MS} ms{hint}")
-            pings_early = has_housekeeping and peer.needs_round_trip_soon(now_ns)
+            pings_early = has_housekeeping and peer.needs_ping_soon(now_ns)
             if pings_early or now_ns >= peer.ping_due_ns:
                 peer.send_ping(now_ns)
                 self._attachments.on_ping_sent(peer, now_ns)

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 HELD_BYTES_MAX: Final = 16_384
 """The size at which a batch is sent without waiting for the tick. 100 observers produce about this much per tick."""
-_PERIODIC: Final = re.compile(r"flock/v1/[^/]+/(?:heartbeat|resources)/[^/]+")
+_PERIODIC: Final = re.compile(r"flock/v1/[^/]+/(heartbeat|resources)/[^/]+")
 
 
 def may_share_frame(stored: EncodedBundle, role: LinkRole, *, is_muted: bool) -> bool:
@@ -48,6 +48,11 @@ def may_share_frame(stored: EncodedBundle, role: LinkRole, *, is_muted: bool) ->
 def are_periodic(messages: list[Message]) -> bool:
     """Return whether all messages are heartbeats or reports of resource usage."""
     return all(_PERIODIC.fullmatch(message.topic) for message in messages)
+
+
+def is_heartbeat(message: Message) -> bool:
+    """Return whether a message is a device's heartbeat."""
+    return (match := _PERIODIC.fullmatch(message.topic)) is not None and match[1] == "heartbeat"
 
 
 def is_bookkeeping(stored: EncodedBundle) -> bool:

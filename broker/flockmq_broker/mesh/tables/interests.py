@@ -72,9 +72,9 @@ class Interests:
         """Return whether this device subscribes to an origin's topic."""
         return topic_hash in self._until_ns.get(origin, ())
 
-    def use_links(self, origin: str, topic_hash: int) -> UseLinks:
-        """Return when a wanted topic must also come over the links."""
-        return self._use_links[origin, topic_hash]
+    def use_links(self, origin: str, topic_hash: int) -> UseLinks | None:
+        """Return when a wanted topic must also come over the links; None if it is not wanted."""
+        return self._use_links[origin, topic_hash] if self.has(origin, topic_hash) else None
 
     def are_patient(self, origin: str) -> bool:
         """Return whether all interests in an origin tolerate the loss of single datagrams."""

@@ -86,6 +86,17 @@ class FinishedBundle(NamedTuple):
     """The new latest values among its messages, which datagrams may carry too."""
 
 
+class Unbundled(NamedTuple):
+    """Own latest values that no link needs, and that so have no number, header or tag."""
+
+    lane: int
+    values: LatestValues
+    messages: list[Message]
+    """The messages to deliver to local subscribers."""
+    is_for_all: bool
+    """Whether every device is to get them, and not only those that read them."""
+
+
 class _OpenBundle:
     """A bundle that is still collecting the messages that this device publishes on one lane."""
 
@@ -361,12 +372,13 @@ class BundleBuilder:
         now_ns: int,
         turn: int,
         needs_bundle: Callable[[list[Message], int], bool],
-    ) -> list[FinishedBundle | LatestValues]:
+        team_carries: Callable[[int, list[Message], int], bool],
+    ) -> list[FinishedBundle | Unbundled]:
         """Finish all open bundles, but only a few pieces of large messages.
 
         The first bundle of a reliable stream names the stream's last position, which is looked up in `streams`. `turn`
-        is the number of this turn, for `unfinished_turn`. Values between two samples are returned as they are,
-        unless `needs_bundle` says otherwise for them and `now_ns`.
+        is the number of this turn, for `unfinished_turn`. Values between two samples get no bundle unless
+        `needs_bundle` says so, and other latest values get none if `team_carries` them.
         """
         telemetry = self.open.get(_TELEMETRY_LANE)
         if telemetry is not None and telemetry.mark == FULL_FANOUT and self.sampler.skipped:
@@ -376,7 +388,7 @@ class BundleBuilder:
         bundles = self.full
         bundles += self.open.items()
         self.full, self.open = [], {}
-        finished: list[FinishedBundle | LatestValues] = []
+        finished: list[FinishedBundle | Unbundled] = []
         blocked_lanes: set[int] = set()  # lanes in which a large message is not complete
         pieces_left = PIECES_TURN_MAX if now_ns >= self.piece_due_ns or not self._pauses else 0
         for lane, bundle in bundles:
@@ -391,17 +403,21 @@ class BundleBuilder:
                 if not pieces or pieces[-1].following:
                     self.full.append((lane, bundle))
                     blocked_lanes.add(lane)
-            elif (
-                bundle.mark == LIMITED_FANOUT
-                and not lane & RELIABLE
-                and not needs_bundle(bundle.messages, now_ns)
-            ):
-                finished.append(LatestValues(self.incarnation, bundle.messages, bundle.opened_ns))
+            elif lane & RELIABLE or not bundle.opened_ns:  # no latest values
+                finished.append(self._finish(lane, bundle, streams, now_ns))
+            elif bundle.mark == LIMITED_FANOUT and not needs_bundle(bundle.messages, now_ns):
+                finished.append(self._unbundled(lane, bundle, is_for_all=False))
+            elif bundle.mark == FULL_FANOUT and team_carries(lane, bundle.messages, now_ns):
+                finished.append(self._unbundled(lane, bundle, is_for_all=True))
             else:
                 finished.append(self._finish(lane, bundle, streams, now_ns))
         for _, bundle in self.full:
             bundle.turn = bundle.turn or turn
         return finished
+
+    def _unbundled(self, lane: int, bundle: _OpenBundle, *, is_for_all: bool) -> Unbundled:
+        values = LatestValues(self.incarnation, bundle.messages, bundle.opened_ns)
+        return Unbundled(lane, values, bundle.delivered, is_for_all)
 
     def _finish_pieces(
         self,

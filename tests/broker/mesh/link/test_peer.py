@@ -57,7 +57,7 @@ def test_round_trip_is_smoothed_and_an_impossible_one_is_ignored():
 def test_answered_ping_postpones_the_next_one_even_on_a_stalled_link():
     assert answered().ping_due_ns == NOW + 500 * MS
     peer = answered(10)
-    peer.last_received_ns += 300 * MS
+    peer.on_frame(1, NOW + 300 * MS)
     assert peer.ping_due_ns == NOW + 1_300 * MS
     peer.stalled_ns = NOW
     assert peer.ping_due_ns == NOW + 1_000 * MS
