@@ -8,6 +8,7 @@ It has only those members that the parts of `rover.py` use. `NodeCore` and its a
 from __future__ import annotations
 
 import asyncio
+import operator
 import time
 from contextlib import suppress
 from types import SimpleNamespace
@@ -82,7 +83,8 @@ class StandInNode:
         self.clock_state = SimpleNamespace(may_lag=False, is_synchronised=True)
         self.read_back = SimpleNamespace(prefixes=(), merged_prefixes=(), listeners=[], take=list)
         self.settings = SimpleNamespace(set_fleet_size=_nothing)
-        self.steps, self.neighbour_statistics = SimpleNamespace(are_steady=False), tuple
+        self.steps = SimpleNamespace(are_steady=False, after_model=operator.call)
+        self.neighbour_statistics = tuple
         self.tell_subscribers, self.take_dated_events = _nothing, dict
 
     def subscribe(

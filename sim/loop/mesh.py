@@ -8,6 +8,7 @@ so too narrow an interest is a violation.
 from __future__ import annotations
 
 import asyncio
+import operator
 import time
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
@@ -111,7 +112,7 @@ class StandInNode:
             subscribed=list,  # only the gateway follows the commands of others
         )
         self.stored_values = SimpleNamespace(restored=lambda _prefix: {})  # a run has no disk
-        self.steps = SimpleNamespace(are_steady=False)  # its robots have commands
+        self.steps = SimpleNamespace(are_steady=False, after_model=operator.call)
         self._wills: list[Any] = []
         self.clients = SimpleNamespace(
             wills=SimpleNamespace(

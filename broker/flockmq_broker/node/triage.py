@@ -51,7 +51,7 @@ class Triage:
         self, device: str, mesh: Mesh, schedule: TurnSchedule, tick: Tick, steps: Steps
     ) -> None:
         self._device, self._events, self._muting = device, mesh.events, mesh.muting
-        self._schedule, self.tick, self._steps = schedule, tick, steps
+        self._schedule, self.tick, self.steps = schedule, tick, steps
         self._seconds = mesh.seconds
         self._has_lasting = False
         """Whether this turn has had more than latest values and operations, which leave nothing to store."""
@@ -124,7 +124,7 @@ class Triage:
 
     def try_wait(self, now_ns: int) -> bool:
         """Return whether to defer a flush that nobody waits for until `tick.due_ns`."""
-        may_wait_long = self._steps.are_steady and not self._has_lasting
+        may_wait_long = self.steps.are_steady and not self._has_lasting
         return self.tick.try_wait(now_ns, self._seconds.next_ns(now_ns) if may_wait_long else 0)
 
     def release(self) -> None:
@@ -150,7 +150,7 @@ class Triage:
         if kind == _URGENT_CHANGES:
             return True
         is_telemetry = event.header is not None and event.header.lane >> 1 == _TELEMETRY
-        may_wait = is_telemetry and event.origin != self._device and not self._steps.are_steady
+        may_wait = is_telemetry and event.origin != self._device and not self.steps.are_steady
         if kind == _LATEST_VALUES and not may_wait:
             return True
         if kind == _OPERATIONS and any(message.qos for message in event.messages):

@@ -52,7 +52,7 @@ class TurnSchedule:
         self.due: asyncio.Handle | None = None
         """The scheduled end of this turn."""
         self.advances = False
-        """Whether an advance is scheduled. The advance resets this."""
+        """Whether an advance is scheduled, or a step that ends with one is running (`steps.py`). Either resets this."""
         self.closed = False
         """Whether scheduling has stopped."""
         self.pauses = False

@@ -16,6 +16,7 @@ from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.mqtt import packets
 from flockmq_broker.node.publisher import Publisher
 from flockmq_broker.node.steps import Steps
+from flockmq_broker.node.turn_schedule import TurnSchedule
 from tests.broker.node.clients import session
 from tests.broker.node.fleet import Listener, established, start
 from tests.support.waiting import until
@@ -61,7 +62,10 @@ def note_in(options):
 
 def publisher():
     requests = dict.fromkeys(("request_flush", "request_send", "request_sync"), lambda: None)
-    sessions, local = Sessions(), Publisher("a", Mesh(), None, None, (), Steps(print), **requests)
+    sessions, local = (
+        Sessions(),
+        Publisher("a", Mesh(), None, None, (), Steps("a", TurnSchedule()), **requests),
+    )
     local.serve(sessions)
     return sessions, local
 

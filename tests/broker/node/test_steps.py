@@ -126,3 +126,38 @@ async def test_obstacle_and_heartbeat_wait_for_no_step_and_the_obstacle_is_store
         await robot.step(1, 0.03)
         assert robot.commits_s
         await asyncio.sleep(0.07)
+
+
+async def test_work_that_no_motor_waits_for_follows_the_result_and_is_sent_with_it(nodes):
+    node, order = nodes[0].node, []
+    loop, send = asyncio.get_running_loop(), node.links.send_frames
+    node.links.send_frames = lambda now_ns: order.append("send") or send(now_ns)
+
+    def decide():
+        order.append("result")
+        node.publish_nowait("flock/v1/home/inference/a/drive", b"{}")
+
+    def report():
+        order.append("report")
+        node.publish_nowait(REPORT, b'{"ttl_ms": 2000}')
+
+    def on_pose(_):
+        node.steps.after_model(report)
+        loop.call_soon(decide)
+
+    await nodes[0].step(3)
+    node.subscribe(on_pose, prefixes=(POSE,), waits_for_disk=False)
+    await asyncio.sleep(0.001)
+    order.clear()
+    await nodes[0].step(1, 0.0001)
+    assert order == ["result", "report", "send"]
+
+
+@pytest.mark.parametrize("qos", [0, 1, 2])
+async def test_step_ends_also_if_its_turn_needs_a_commit(nodes, qos):
+    node, ended = nodes[0].node, []
+    node.publish_nowait("a/value", b"1", qos=qos, retained=True)
+    node.publish_nowait(POSE, b"{}")
+    node.steps.after_model(lambda: ended.append(True))
+    await asyncio.sleep(0.01)
+    assert (ended, node.steps.is_running) == ([True], False)

@@ -60,7 +60,7 @@ def turn_of(mesh, pipe, broker=None, commit=lambda *_, **__: True):
         is_stalled=False,
         uses_thread=True,
     )
-    steps = Steps(schedule.request)
+    steps = Steps("a", schedule)
     publisher = Publisher(
         "a", mesh, NodeProblems("a"), None, (), steps,
         request_flush=schedule.request, request_send=schedule.request, request_sync=schedule.request,

@@ -31,14 +31,15 @@ if TYPE_CHECKING:
 SOCKET_CLOSED: Final = "closed its socket"
 CANCELLED: Final = "was cancelled"
 """The reason given when the device kills a worker because a request was cancelled, for example at shutdown."""
-QUICK_NS: Final = 500_000
+QUICK_NS: Final = 2_000_000
 """Inference time below which the event loop may block for an urgent result.
 
-It is about the duration of a commit, which would otherwise delay the result. A result is urgent if it drives commands
-or rests on the map. That of a model with a queue never is, since its backlog would keep the loop blocked.
+The end of a step or a commit would otherwise delay the result by about as long. The team's model takes 0.5 ms on a
+server, with cold caches (measured). A result is urgent if it drives commands or rests on the map. That of a model with
+a queue never is, since its backlog would keep the loop blocked.
 """
-BLOCK_MS: Final = 1
-"""Longest time that the event loop blocks for a fast model's urgent result. It equals the clients' time slice."""
+BLOCK_MS: Final = 3
+"""Longest time that the event loop blocks for a fast model's urgent result, including the worker's wake-up."""
 
 
 class WorkerProcess:
@@ -192,7 +193,11 @@ class WorkerProcess:
         self._reply = self._loop.create_future()
         self._timeout_s = timeout_s
         self._deadline_s = self._loop.time() + timeout_s
-        if self._timer is None or self._timer_s > self._deadline_s:
+        # The timer of an earlier request stays, unless it may run before the next one, and wake the device in vain.
+        if (
+            self._timer is None
+            or not self._deadline_s - timeout_s / 2 < self._timer_s <= self._deadline_s
+        ):
             self._set_timer()
         if blocks and self._poll.poll(BLOCK_MS):
             self._read()

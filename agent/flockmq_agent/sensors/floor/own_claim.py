@@ -87,10 +87,19 @@ class OwnClaim:
         """By object id, the least recent first."""
         self._kinds: tuple[str, ...] = ()
 
-    def newest_pose(self, poses: PoseHistory, world: World, now_ns: int) -> OwnPose | None:
-        """Return the robot's newest pose with its claim. Call this after each pose."""
+    def put_on_map(self, poses: PoseHistory, world: World, now_ns: int) -> OwnPose | None:
+        """Give the world the robot's newest pose with its claim, and return that. Call this after each pose."""
         if (own := poses.own) is None:
             return None
+        # The claim seldom changes. So the view of the map that decides it also serves the model.
+        world.floor_state.set_own_pose(assumed := self._with_claim(own))
+        self._update(own, poses.claimed, world, now_ns)
+        if (own := self._with_claim(own)) != assumed:
+            world.floor_state.set_own_pose(own)
+        return own
+
+    def _update(self, own: OwnPose, claimed: str, world: World, now_ns: int) -> None:
+        """Decide the claim of a pose that names the object `claimed`."""
         elapsed_s, last = self._advance_clock(own, world, now_ns), self._last
         if own.problem:
             self._bad_ns = now_ns
@@ -102,16 +111,18 @@ class OwnClaim:
         if last and not (is_bridged or last.is_current(own.at_ns)):
             self._last = None
         # A model that was given a bad pose may stop or choose another target, which must not cost the robot its own.
-        would_end = own.problem or poses.claimed != self._name or self.stops.get(MODEL_CAUSE)
+        would_end = own.problem or claimed != self._name or self.stops.get(MODEL_CAUSE)
         if not (is_bridged and would_end):
             claim = None
-            if poses.claimed and not own.problem:
-                claim = self._claim(poses.claimed, own, world.floor(own.frame), elapsed_s, now_ns)
-            self._name = poses.claimed
+            if claimed and not own.problem:
+                claim = self._claim(claimed, own, world.floor(own.frame), elapsed_s, now_ns)
+            self._name = claimed
             self._last = RobotClaim(claim, self._device, own.at_ns) if claim else None
         if self._last and self._has_jumped(own):
             self._bad_ns = now_ns
         self._previous = own
+
+    def _with_claim(self, own: OwnPose) -> OwnPose:
         if self._last or self._kinds:
             claim = self._last.claim if self._last else None
             return own._replace(claim=claim, claimed_kinds=self._kinds)

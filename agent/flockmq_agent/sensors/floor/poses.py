@@ -150,10 +150,12 @@ class PoseHistory:
         """Whether the newest pose was refused because the headings contradict the positions."""
         return self._motion is not None and "" != self.problem == self._motion.heading_problem
 
-    def add_payload(self, payload: bytes, at_ns: int) -> None:
-        """Take the reading that `pose` names, as it was published."""
+    def add_payload(
+        self, payload: bytes, at_ns: int, values: Mapping[str, Any] | None = None
+    ) -> None:
+        """Take the reading that `pose` names, as it was published. `values` are its fields, if they are known."""
         try:
-            self.add(_fields_of(payload), at_ns)
+            self.add(_with_non_finite(values or decode_reading(payload).values, payload), at_ns)
         except PayloadInvalid as error:
             self.refuse(error, at_ns)
 
@@ -280,12 +282,11 @@ class PoseHistory:
         )
 
 
-def _fields_of(payload: bytes) -> Mapping[str, Any]:
-    """Return the fields of a pose's reading. Raises PayloadInvalid.
+def _with_non_finite(fields: Mapping[str, Any], payload: bytes) -> Mapping[str, Any]:
+    """Return a reading's fields with the non-finite numbers that a refusal must name, and with an infinite age.
 
-    A reading has None for a non-finite number. The pose keeps those that its refusal must name, and an infinite age.
+    A reading has None in their place.
     """
-    fields = decode_reading(payload).values
     if None not in fields.values():
         return fields
     non_finite = {

@@ -180,7 +180,7 @@ class DatagramClient:
         for feed in self._feeds.values():
             feed.read_waiting()
         if self._node.steps.are_steady:
-            self._send_interests()
+            self._node.steps.after_model(self._send_interests)
         else:
             self._has_no_steps.set()
 

@@ -2,6 +2,8 @@
 
 The UDP socket has the address and port number of the TLS listener. If it cannot be opened, or the links are padded,
 the device offers nothing, and tells those that ask why.
+
+While a robot's poses come steadily (`node/steps.py`), interests wake nobody. Each step reads them before it sends.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 
 from flockmq_broker.base.files.os_errors import error_text
+from flockmq_broker.services.datagrams.arrival_times import ArrivalTimes
 from flockmq_broker.services.datagrams.keys import KeyGrant
 from flockmq_broker.services.datagrams.sockets import DatagramSocket, addresses_towards
 
@@ -43,17 +46,19 @@ class DatagramServer:
         self._node, self._trust, self._sender = node, tls.trust, node.datagrams.sender
         self._certificates: dict[Channel, Certificate] = {}
         self._socket: DatagramSocket | None = None
+        self._arrivals = ArrivalTimes()
         self._why_not = "its links are padded"
         calls.serve(SERVICE, lambda _: msgspec.json.encode(self._offer()))
         if tls.steady_kbit_s is not None:
             return
         try:
-            self._socket = DatagramSocket(tls.host, node.link_port, self._receive)
+            self._socket = DatagramSocket(tls.host, node.link_port, self._receive, self._arrivals)
         except OSError as error:
             self._why_not = f"it cannot open UDP port {node.link_port}: {error_text(error)}"
             return
         node.clients.listeners.serve_keys(lambda: KeyGrant(self._trust, self._add))
         node.datagrams.send_with(self._send)
+        node.steps.watchers.append(lambda: node.steps.after_model(self._follow_steps))
 
     def recheck_certificates(self) -> None:
         """Forget the channels whose certificates are no longer valid."""
@@ -84,8 +89,14 @@ class DatagramServer:
             for receiver in self._sender.receivers.values()
         }
 
+    def _follow_steps(self) -> None:
+        if self._socket is not None:
+            keeps_up = self._socket.read()
+            may_wait = self._node.steps.are_steady and keeps_up and self._arrivals.is_exact
+            self._socket.set_watched(is_watched=not may_wait)
+
     def _receive(self, data: bytes, address: Address) -> None:
-        if answer := self._sender.receive(data, address, time.monotonic_ns()):
+        if answer := self._sender.receive(data, address, self._arrivals.at_ns):
             self._send(answer)
 
     def _send(self, datagram: Datagram) -> None:

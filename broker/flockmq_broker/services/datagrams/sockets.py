@@ -9,11 +9,13 @@ import sys
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.mesh.link.datagram_channel import DATAGRAM_BYTES_MAX
+from flockmq_broker.services.datagrams.arrival_times import SO_TIMESTAMPNS, STAMP_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from flockmq_broker.mesh.link.datagram_channel import Address, Datagram
+    from flockmq_broker.services.datagrams.arrival_times import ArrivalTimes
 
 READS_MAX: Final = 32
 """Datagrams that one socket reads in a turn, so that a flood leaves time for all else."""
@@ -23,8 +25,8 @@ _CS5: Final = 0xA0
 """The traffic class that Wi-Fi sends as video, ahead of downloads (RFC 8325)."""
 _IP_PKTINFO: Final = 8
 """From `linux/in.h`; Python names it from 3.12 on."""
-_ANCILLARY_BYTES: Final = socket.CMSG_SPACE(20)
-"""Room for one `in6_pktinfo`, or the shorter `in_pktinfo`."""
+_ANCILLARY_BYTES: Final = socket.CMSG_SPACE(20) + socket.CMSG_SPACE(STAMP_BYTES)
+"""Room for one `in6_pktinfo` or the shorter `in_pktinfo`, and for a timestamp."""
 
 
 class _ReturnPath(NamedTuple):
@@ -38,10 +40,19 @@ class _ReturnPath(NamedTuple):
 
 
 class DatagramSocket:
-    """A bound socket, which passes each datagram and its sender to `receive`. Raises OSError if it cannot be bound."""
+    """A bound socket, which passes each datagram and its sender to `receive`. Raises OSError if it cannot be bound.
 
-    def __init__(self, host: str, port: int, receive: Callable[[bytes, Address], None]) -> None:
-        self._receive = receive
+    During that call, `arrivals` has the datagram's time of arrival.
+    """
+
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        receive: Callable[[bytes, Address], None],
+        arrivals: ArrivalTimes | None = None,
+    ) -> None:
+        self._receive, self._arrivals = receive, arrivals
         self._socket = udp = _udp_socket(host)
         options = [
             (socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES),
@@ -59,6 +70,8 @@ class DatagramSocket:
                 if is_ipv6
                 else (socket.IPPROTO_IP, _IP_PKTINFO, 1)
             )
+        if arrivals is not None and sys.platform == "linux":
+            options.append((socket.SOL_SOCKET, SO_TIMESTAMPNS, 1))
         for option in options:
             with contextlib.suppress(OSError):  # datagrams work without them
                 udp.setsockopt(*option)
@@ -95,17 +108,22 @@ class DatagramSocket:
         self.set_watched(is_watched=False)
         self._socket.close()
 
-    def read(self) -> None:
-        """Pass on the datagrams that have arrived."""
+    def read(self) -> bool:
+        """Pass on the datagrams that have arrived. Return whether these were all."""
         for _ in range(READS_MAX):
             try:
                 data, ancillary, _, peer = self._socket.recvmsg(
                     DATAGRAM_BYTES_MAX, _ANCILLARY_BYTES
                 )
             except OSError:
-                return
+                if self._arrivals is not None:
+                    self._arrivals.on_empty()
+                return True
+            if self._arrivals is not None:
+                ancillary = self._arrivals.take_stamp(ancillary)
             sources = [_as_source(*control) for control in ancillary]
             self._receive(data, _ReturnPath(peer, sources) if sources else peer)
+        return False
 
 
 def _as_source(level: int, kind: int, info: bytes) -> tuple[int, int, bytes]:

@@ -422,8 +422,7 @@ class RecordedDevice:
     def _take_pose(self, message: Delivered) -> None:
         """Use the robot's own reading of its pose, which is newer and more exact than the pose that it reports."""
         self._poses.add_payload(message.payload, self._now_ns)
-        own = self._claim.newest_pose(self._poses, self._world, self._now_ns)
-        self._world.floor_state.set_own_pose(own)
+        self._claim.put_on_map(self._poses, self._world, self._now_ns)
         self._has_new_pose = True
         if self._schedule is not None:
             self._schedule.note_pose(self._now_ns)

@@ -62,6 +62,8 @@ async def test_teammates_poses_need_no_link_and_wait_for_own_poses_only_while_th
     topic = "flock/v1/home/tracks/relay/pose-of-this-device"
     await until(lambda: robot.node._mesh.muting.is_unread("relay", topic), "a mute")
     await more_poses(robot)
+    interests = robot._parts.require(InterestPart)._server._socket
+    await until(lambda: not interests.is_watched and robot.node._mesh._team.hash, "a team")
     subscriptions = [topic]
     robot.node.demand.add_subscriber(lambda: subscriptions)
     await until(lambda: not waits_for_steps(robot), "prompt reads for a subscriber")
@@ -69,6 +71,7 @@ async def test_teammates_poses_need_no_link_and_wait_for_own_poses_only_while_th
     await until(lambda: waits_for_steps(robot), "waiting again")
     poses.cancel()
     await until(lambda: not waits_for_steps(robot), "the end of the steps")
+    assert interests.is_watched
     await more_poses(robot)
 
 

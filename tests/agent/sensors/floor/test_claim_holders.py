@@ -80,7 +80,7 @@ async def test_holder_with_the_last_release_keeps_its_target_against_a_nearer_re
     claim = Claim(stand_in_id(("", "s1")), 0, 9.0)
     async with yard("ab") as team:
         old = team.fleet.device("a")._parts.require(FloorPart)._claim
-        old.newest_pose = lambda poses, *_: poses.own._replace(claim=claim)
+        old._with_claim = lambda own: own._replace(claim=claim)
         team.fleet.cut("b")
         team.poses["b"] = at(3)
         await team.run(4)

@@ -6,7 +6,9 @@ import pytest
 
 from flockmq.features.http.page.floor_records import FloorSources, object_record
 from flockmq_agent.core.parts.events import StopEvent
+from flockmq_agent.sensors.floor.part import FloorPart
 from tests.agent.operations.swarm import merged, swarm
+from tests.agent.sensors.floor.rovers import yard
 from tests.features.floor_tracker.team import ROBOT, publish_pose, rows, stand
 from tests.features.http.page.pages import finished
 
@@ -155,3 +157,13 @@ async def test_claim_without_an_effect_is_a_problem_and_the_pose_still_counts(fi
             problems = fleet.device("a").report()["problems"]
         assert [text in f"{one['what']} {one['why']}" for one in problems] == [True]
         assert claims(fleet, "a", "7") == [FREE]
+
+
+async def test_each_of_two_poses_in_one_turn_is_read_with_its_own_fields():
+    async with yard("a") as team:
+        device, taken = team.fleet.device("a"), []
+        device._parts.require(FloorPart).poses.add = lambda fields, _: taken.append(fields["x_m"])
+        for x_m in 1, 2:
+            device.node.publish_nowait("flock/v1/home/sensor/a/pose", f'{{"x_m": {x_m}}}')
+        await asyncio.sleep(0.01)
+        assert taken == [1, 2]
