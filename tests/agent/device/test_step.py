@@ -79,3 +79,22 @@ def test_a_step_runs_no_code_of_features_that_are_not_configured():
         assert {name.split(".")[2] for name in modules} == {"floor_tracker"}
 
     run(story(), timeout=100)
+
+
+def test_reports_of_a_steps_pose_and_scan_share_one_record():
+    async def story():
+        records = []
+
+        def note(event):
+            topics = [each.topic for each in getattr(event, "messages", ())]
+            records.append([topic for topic in topics if "/tracks/" in topic])
+
+        async with LocalSwarm(TEAM, devices=1) as swarm:
+            await swarm.publish_model("1")
+            await asyncio.sleep(5)
+            swarm.device("r1").node.watch_events(note)
+            await asyncio.sleep(5)
+        sizes = [len(topics) for topics in records if topics]
+        assert sizes.count(2) > sizes.count(1)  # a sample takes a record of its own
+
+    run(story(), timeout=100)

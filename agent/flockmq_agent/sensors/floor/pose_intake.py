@@ -6,7 +6,6 @@ This is the built-in agent's share of a step (`node/steps.py`), up to the infere
 from __future__ import annotations
 
 import time
-from functools import partial
 from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.messages import PayloadInvalid, encode_reading
@@ -37,6 +36,7 @@ class PoseIntake:
         self.history = PoseHistory(config, context.config.command, self._world.floor_state.hall_of)
         self.claim = OwnClaim(device)
         self._reporter = PoseReporter(device, config.body)
+        self._unreported: OwnPose | None = None
         self._has_sensor = False
         """Whether a sensor of this device gives the pose, with the time of its capture."""
 
@@ -63,11 +63,12 @@ class PoseIntake:
                 self.history.refuse(error, captured_ns)
             self._put_on_map()
 
-    def _put_on_map(self) -> None:
-        if own := self.claim.put_on_map(self.history, self._world, time.monotonic_ns()):
-            report = partial(self._report, own, self.history.fields)
-            self._local_device.node.steps.after_model(report)
-
-    def _report(self, own: OwnPose, fields: dict[str, float]) -> None:
-        if report := self._reporter.report(own, time.monotonic_ns(), fields):
+    def report(self) -> None:
+        """Tell the fleet the newest pose, unless that has been done."""
+        own, self._unreported = self._unreported, None
+        if own and (report := self._reporter.report(own, time.monotonic_ns(), self.history.fields)):
             self._local_device.publish(self._report_topic, report)
+
+    def _put_on_map(self) -> None:
+        self._unreported = self.claim.put_on_map(self.history, self._world, time.monotonic_ns())
+        self._local_device.node.steps.after_model(self.report)

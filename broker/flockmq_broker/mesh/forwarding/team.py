@@ -58,8 +58,8 @@ class Team:
         """In alphabetical order; empty while a neighbour is no member."""
         self.hash = 0
         """The hash that this device adds to its interests; 0 if it has no team."""
-        self.unsent: dict[int, LatestValues] = {}
-        """By lane: this turn's values for the team. They count as published when the oldest was."""
+        self.telemetry: LatestValues | None = None
+        """This turn's heartbeat and samples of telemetry. They count as published when the oldest was."""
 
     def on_datagram(self, name: str, now_ns: int, missed: int) -> None:
         """Note an origin's values, before which `missed` datagrams were lost.
@@ -127,20 +127,22 @@ class Team:
                 return False
         return True
 
-    def add(self, lane: int, values: LatestValues) -> None:
-        """Add values that the team `carries` to this turn's datagram of their lane."""
-        if (before := self.unsent.get(lane)) is not None:
-            published_ns = min(before.published_ns, values.published_ns)
-            values = LatestValues(
-                values.incarnation, before.messages + values.messages, published_ns
-            )
-        self.unsent[lane] = values
-
-    def send(self, now_ns: int) -> None:
-        """Send what was added."""
-        for values in self.unsent.values():
+    def offer(self, lane: int, values: LatestValues, now_ns: int) -> None:
+        """Send values that the team `carries`. Telemetry waits for `send_telemetry`, and shares one datagram."""
+        if lane >> 1 != TELEMETRY_PRIORITY:
             self._sender.offer_to_team(values, self.hash, now_ns)
-        self.unsent.clear()
+        elif (before := self.telemetry) is None:
+            self.telemetry = values
+        else:
+            messages = before.messages + values.messages
+            published_ns = min(before.published_ns, values.published_ns)
+            self.telemetry = LatestValues(values.incarnation, messages, published_ns)
+
+    def send_telemetry(self, now_ns: int) -> None:
+        """Send the telemetry that has been offered in this turn."""
+        if self.telemetry is not None:
+            self._sender.offer_to_team(self.telemetry, self.hash, now_ns)
+            self.telemetry = None
 
     def _all_want(self, topic_hash: int, now_ns: int) -> bool:
         since_ns = now_ns - RENEWED_MS * MS
