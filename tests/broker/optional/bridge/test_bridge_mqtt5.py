@@ -57,7 +57,7 @@ def from_paho(message):
         (p.PAYLOAD_FORMAT, found["PayloadFormatIndicator"]),
         (p.CONTENT_TYPE, found["ContentType"]),
         (p.RESPONSE_TOPIC, found["ResponseTopic"]),
-        (p.CORRELATION_DATA, bytes.fromhex(found["CorrelationData"])),
+        (p.CORRELATION_DATA, bytes(message.properties.CorrelationData)),
     ]
     assert [tuple(pair) for pair in found["UserProperty"]] == USER
     return values, found.get("MessageExpiryInterval", 0)

@@ -17,6 +17,7 @@ from flockmq.cli.output.message_line import MessageLine, MessageProperties, enco
 from flockmq.testing import LocalFleet, until
 from flockmq_agent.contract.errors import RecordingError
 from flockmq_agent.world.summaries import earlier_messages
+from tests.broker.server.clients.paho_client import values
 from tests.support.paths import DATA
 from tests.support.ports import closed_port
 from tests.support.program import (
@@ -221,9 +222,9 @@ def test_stored_recording_opens():
     assert (second.content(), second.qos, second.retained) == (b"\xff\x00", 2, False)
     sent = Properties(PacketTypes.PUBLISH)
     sent.unpack(encoded(second.properties))
-    assert sent.json() == {
+    assert values(sent) == {
         "PayloadFormatIndicator": 0, "MessageExpiryInterval": 60, "ContentType": "image/x",
-        "ResponseTopic": "home/answer", "CorrelationData": "0001", "UserProperty": [("by", "me")],
+        "ResponseTopic": "home/answer", "CorrelationData": b"\0\1", "UserProperty": [("by", "me")],
     }  # fmt: skip
 
 
