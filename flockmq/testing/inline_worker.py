@@ -14,9 +14,9 @@ from flockmq_agent.engine.worker.main import ModelWorker
 from flockmq_agent.engine.worker.protocol import Verb, WorkerMessage
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from contextlib import AbstractContextManager
 
+    from flockmq_agent.engine.urgency import Urgency
     from flockmq_agent.engine.worker.settings import WorkerSettings
 
 __all__ = ["inline_workers"]
@@ -56,13 +56,13 @@ class _InlineWorker:
         value: int = 0,
         text: str = "",
         file: int | None = None,
-        meanwhile: Callable[[], None] | None = None,
+        urgency: Urgency | None = None,
     ) -> WorkerMessage:
         request = WorkerMessage(verb, 0, value, text.encode())
         if file is not None:
             return self._worker.load(request, [os.dup(file)])
-        if meanwhile is not None:
-            meanwhile()
+        if urgency is not None:
+            urgency.meanwhile()
         reply = self._worker.invoke(request)
         await asyncio.sleep(0)  # a queue of readings must not keep the event loop to itself
         return reply._replace(value=INFERENCE_NS) if reply.verb is Verb.DONE else reply

@@ -64,6 +64,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, Bounds, FloatArray, InputArray
     from flockmq_agent.engine.tensors.image_input import Pixels
+    from flockmq_agent.engine.urgency import Urgency
 
 logger = get_logger(__name__)
 
@@ -301,9 +302,9 @@ class InferenceClient:
             arrays = arrays_of(into, model.inputs, is_image=self._pixels is not None)
             if model.is_single_tensor and stream is None and arrays[0].shape == model.input.shape:
                 self._mapped_input(self._pixels)[...] = arrays[0]
-                return filled, await self._run_mapped(worker, model, self._pixels, into.meanwhile)
+                return filled, await self._run_mapped(worker, model, self._pixels, into.urgency)
             return filled, await self._run(
-                worker, model, self._pixels, arrays, stream, into.meanwhile
+                worker, model, self._pixels, arrays, stream, into.urgency
             )
 
     async def _run_mapped(
@@ -311,7 +312,7 @@ class InferenceClient:
         worker: WorkerProcess,
         model: ModelInfo,
         pixels: Pixels | None,
-        meanwhile: Callable[[], None] | None = None,
+        urgency: Urgency | None = None,
     ) -> InferenceResult:
         """Run a single-input, single-output model on the input in shared memory. Raises as `_run` does."""
         with self._counting_failure():
@@ -319,7 +320,7 @@ class InferenceClient:
                 Verb.INVOKE,
                 self._limits.invoke_s(self._load_s),
                 text=json.dumps(pixels) if pixels else "",
-                meanwhile=meanwhile,
+                urgency=urgency,
             )
             if answer.verb is not Verb.DONE or answer.value > self._invoke_ns_max:
                 self._fail(worker, answer)
@@ -340,7 +341,7 @@ class InferenceClient:
         pixels: Pixels | None,
         arrays: Sequence[Array],
         stream: Stream | None,
-        meanwhile: Callable[[], None] | None = None,
+        urgency: Urgency | None = None,
     ) -> InferenceResult:
         """Run the model on an array for each input. Raises InputRefused, NoRoom, InvokeFailed, WorkerLost."""
         assert self._arrays is not None, "it belongs to the shared memory"
@@ -365,7 +366,7 @@ class InferenceClient:
                 self._limits.invoke_s(self._load_s),
                 value=extent.header_bytes,
                 text=json.dumps(pixels) if pixels else "",
-                meanwhile=meanwhile,
+                urgency=urgency,
             )
             if answer.verb is not Verb.DONE or answer.value > self._invoke_ns_max:
                 self._fail(worker, answer)

@@ -9,13 +9,14 @@ import pytest
 
 from flockmq_agent.engine.inference_client import InferenceClient
 from flockmq_agent.engine.limits import InferenceLimits
+from flockmq_agent.engine.urgency import Urgency
 from flockmq_agent.engine.worker import process
 from tests.agent.engine import tiny_models
 from tests.agent.engine.dense_client import DENSE, X, load
 from tests.support.waiting import DEADLINE_S
 
 
-async def steps_of_inference(*, is_stopped=False):
+async def steps_of_inference(*, is_stopped=False, is_of_step=False):
     """Return the order of the work beside an urgent inference, another callback of the loop, and the result."""
     async with InferenceClient(InferenceLimits()) as client:
         await load(client, DENSE)
@@ -23,7 +24,8 @@ async def steps_of_inference(*, is_stopped=False):
         steps, loop, pid = [], asyncio.get_running_loop(), client.statistics().worker_pid
 
         def fill(into):
-            into[into.tensors[0].name], into.meanwhile = X, lambda: steps.append("meanwhile")
+            into[into.tensors[0].name] = X
+            into.urgency = Urgency(lambda: steps.append("meanwhile"), is_of_step)
             loop.call_soon(steps.append, "other")
             if is_stopped:
                 os.kill(pid, signal.SIGSTOP)
@@ -40,6 +42,13 @@ async def test_only_a_quick_result_goes_before_other_callbacks(monkeypatch, quic
     monkeypatch.setattr(process, "QUICK_NS", quick_ns)
     monkeypatch.setattr(process, "BLOCK_MS", DEADLINE_S * 1_000)
     assert (await steps_of_inference())[:2] == ["meanwhile", first]
+
+
+@pytest.mark.parametrize(("is_of_step", "first"), [(True, "result"), (False, "other")])
+async def test_only_a_step_waits_for_a_slower_model(monkeypatch, is_of_step, first):
+    monkeypatch.setattr(process, "QUICK_NS", 1)
+    monkeypatch.setattr(process, "STEP_FACTOR", 10**9)
+    assert (await steps_of_inference(is_of_step=is_of_step))[:2] == ["meanwhile", first]
 
 
 async def test_quick_worker_that_hangs_does_not_hold_up_the_event_loop(monkeypatch):

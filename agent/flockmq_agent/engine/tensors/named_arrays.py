@@ -22,10 +22,11 @@ from flockmq_agent.engine.results import InputMissing, InputRefused
 from flockmq_agent.engine.tensors.shared_arrays import is_text_valid
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping, Sequence
+    from collections.abc import Collection, Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import Array, TensorInfo
     from flockmq_agent.engine.tensors.shared_arrays import SharedArrays
+    from flockmq_agent.engine.urgency import Urgency
     from flockmq_agent.world.values.paths import ValuePath
 
 V = TypeVar("V")
@@ -52,8 +53,8 @@ class NamedInputs(dict[str, Any]):
     def __init__(self, tensors: Sequence[TensorInfo]) -> None:
         super().__init__()
         self.tensors = tensors
-        self.meanwhile: Callable[[], None] | None = None
-        """Called while the worker computes; see `WorkerProcess.request`."""
+        self.urgency: Urgency | None = None
+        """Set if a motor waits for the result."""
 
 
 def numbers_in(value: Any) -> Array | None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import select
 import socket
 from typing import TYPE_CHECKING, Final
@@ -21,9 +22,8 @@ from flockmq_agent.engine.worker.process_exit import LATE, StderrTail, wait_or_k
 from flockmq_agent.engine.worker.protocol import Verb, WorkerMessage
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from flockmq_agent.engine.limits import InferenceLimits
+    from flockmq_agent.engine.urgency import Urgency
     from flockmq_agent.engine.worker.fork_server.process import ForkedProcess
     from flockmq_agent.engine.worker.fork_server.shared import SharedForkServer
     from flockmq_agent.engine.worker.settings import WorkerSettings
@@ -31,15 +31,17 @@ if TYPE_CHECKING:
 SOCKET_CLOSED: Final = "closed its socket"
 CANCELLED: Final = "was cancelled"
 """The reason given when the device kills a worker because a request was cancelled, for example at shutdown."""
-QUICK_NS: Final = 2_000_000
+QUICK_NS: Final = 500_000
 """Inference time below which the event loop may block for an urgent result.
 
-The end of a step or a commit would otherwise delay the result by about as long. The team's model takes 0.5 ms on a
-server, with cold caches (measured). A result is urgent if it drives commands or rests on the map. That of a model with
-a queue never is, since its backlog would keep the loop blocked.
+It is about the duration of a commit, which would otherwise delay the result. A result is urgent if it drives commands
+or rests on the map. That of a model with a queue never is, since its backlog would keep the loop blocked.
 """
-BLOCK_MS: Final = 3
-"""Longest time that the event loop blocks for a fast model's urgent result, including the worker's wake-up."""
+BLOCK_MS: Final = 1
+"""Longest time that the event loop blocks for a fast model's urgent result. It equals the clients' time slice."""
+STEP_FACTOR: Final = 4
+"""How much longer both times are in a robot's step, which has no obstacle to relay. The step's end takes a millisecond
+on a server, and the team's model half of that (measured with cold caches). A Pi 4 is four times slower."""
 
 
 class WorkerProcess:
@@ -74,8 +76,8 @@ class WorkerProcess:
         self._timer_s = 0.0
         self._lost_reason = ""
         self._end_task: asyncio.Task[str] | None = None
-        self._is_quick = False
-        """Whether the last request was an inference that took less than QUICK_NS."""
+        self._invoke_ns = math.inf
+        """How long the last request took, if it was an inference."""
         self._poll = select.poll()
         self._poll.register(channel, select.POLLIN)
         self._loop.add_reader(channel, self._read)
@@ -125,12 +127,11 @@ class WorkerProcess:
         value: int = 0,
         text: str = "",
         file: int | None = None,
-        meanwhile: Callable[[], None] | None = None,
+        urgency: Urgency | None = None,
     ) -> WorkerMessage:
         """Send a request and return its reply. Raises WorkerLost.
 
-        `meanwhile` is called while the worker computes. Passing it also marks the reply as urgent: if the model is
-        fast, the event loop blocks for up to BLOCK_MS to wait for the reply, without running other tasks.
+        With `urgency` and a fast model, the event loop blocks briefly to wait for the reply, and runs no other task.
         """
         if self.lost.is_set():
             raise WorkerLost(self._lost_reason)
@@ -146,10 +147,13 @@ class WorkerProcess:
             # The worker is dead, but the reader has not noticed yet. `_end_process` determines the cause.
             self._on_socket_closed()
             raise WorkerLost(await self._wait_ended()) from None
-        if meanwhile is not None:
-            meanwhile()
-        reply = await self._wait(timeout_s, blocks=self._is_quick and meanwhile is not None)
-        self._is_quick = reply.verb is Verb.DONE and reply.value < QUICK_NS
+        block_ms = 0
+        if urgency is not None:
+            urgency.meanwhile()
+            factor = STEP_FACTOR if urgency.is_of_step else 1
+            block_ms = factor * BLOCK_MS if self._invoke_ns < factor * QUICK_NS else 0
+        reply = await self._wait(timeout_s, block_ms)
+        self._invoke_ns = reply.value if reply.verb is Verb.DONE else math.inf
         if reply.number != self._number:
             self.kill(f"answered request {reply.number} instead of {self._number}")
             raise WorkerLost(self._lost_reason)
@@ -188,7 +192,7 @@ class WorkerProcess:
             self._timer.cancel()
         self._end_task = asyncio.create_task(self._end_process(grace_s))
 
-    async def _wait(self, timeout_s: float, *, blocks: bool = False) -> WorkerMessage:
+    async def _wait(self, timeout_s: float, block_ms: int = 0) -> WorkerMessage:
         """Wait for the next message. Raises WorkerLost."""
         self._reply = self._loop.create_future()
         self._timeout_s = timeout_s
@@ -199,7 +203,7 @@ class WorkerProcess:
             or not self._deadline_s - timeout_s / 2 < self._timer_s <= self._deadline_s
         ):
             self._set_timer()
-        if blocks and self._poll.poll(BLOCK_MS):
+        if block_ms and self._poll.poll(block_ms):
             self._read()
         try:
             return await self._reply

@@ -81,8 +81,8 @@ class SummingWorker:
     async def infer_named(self, fill):
         into = NamedInputs(self.in_use.inputs)
         filled = fill(into)
-        if into.meanwhile is not None:
-            into.meanwhile()
+        if into.urgency is not None:
+            into.urgency.meanwhile()
         return filled, await self._run(arrays_of(into, into.tensors))
 
     async def _run(self, arrays):
@@ -140,6 +140,7 @@ class Rig:
         self.published, self.events, self._clocks = [], [], count()
         self.consumers = Consumers(SimpleNamespace(rule=(), command=(), model=None), "m")
         self.node = node = SimpleNamespace(
+            steps=SimpleNamespace(are_steady=False),
             publish_nowait=lambda _, data: self.published.append(json.loads(data)),
             demand=SimpleNamespace(has_subscribers=lambda _: False),
         )

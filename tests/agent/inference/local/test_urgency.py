@@ -23,4 +23,4 @@ async def test_result_from_the_floor_is_urgent_unless_readings_queue(source, key
     async with rig:
         rig.deliver(layout("pi", (0, 0, 0)), scan(thing(1, 3, 4)), rig.reading(5))
         assert await rig.results() == [5]
-    assert (requests[-1].meanwhile is not None) == is_urgent
+    assert (requests[-1].urgency is not None) == is_urgent
