@@ -38,13 +38,16 @@ PAYLOAD_BYTES_MAX: Final = DATAGRAM_BYTES_MAX // 4
 
 
 class _Origin:
-    """When an origin's last datagram came, when the last one was lost, and until when links are known to lead to it."""
+    """An origin whose datagrams have come without an outage since `first_ns`."""
 
-    __slots__ = ("connected_until_ns", "heard_ns", "lost_ns")
+    __slots__ = ("connected_until_ns", "first_ns", "heard_ns", "lost_ns")
 
-    def __init__(self) -> None:
-        self.connected_until_ns = self.heard_ns = 0
+    def __init__(self, now_ns: int) -> None:
+        self.first_ns = self.heard_ns = now_ns
         self.lost_ns = -DISTRUST_MS * MS
+        """When a datagram was last found to be lost."""
+        self.connected_until_ns = 0
+        """Until when links are known to lead to the origin."""
 
 
 class Team:
@@ -67,7 +70,7 @@ class Team:
         A single loss costs at most one heartbeat, and ends no team. A second one within DISTRUST_MS does.
         """
         if (origin := self._origins.get(name)) is None:
-            origin = self._origins[name] = _Origin()
+            origin = self._origins[name] = _Origin(now_ns)
         origin.heard_ns = now_ns
         if missed:
             if missed > 1 or now_ns - origin.lost_ns < DISTRUST_MS * MS:
@@ -98,6 +101,7 @@ class Team:
             name
             for name, origin in self._origins.items()
             if now_ns < origin.connected_until_ns
+            and origin.heard_ns - origin.first_ns >= OUTAGE_MS * MS  # slow poses never get this far
             and interests.are_patient(name)
             and 0 < len(interests.topics(name)) < TOPICS_MAX
         }

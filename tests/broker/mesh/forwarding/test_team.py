@@ -90,6 +90,19 @@ def test_readers_that_tolerate_no_loss_keep_the_links_for_heartbeats():
     assert settled(use_links=UseLinks.AFTER_LOSS).count(5)["bundles"] >= 5 * 4 * 3
 
 
+def test_robots_with_slow_poses_never_begin_a_team():
+    """Each start and end would cost an interest on every channel."""
+    yard, hashes = Yard(), set()
+    for step in range(100):
+        for name in ROBOTS if step % 6 == 0 else ():
+            yard.network.publish(name, f"pose/{name}", b"", lifetime_ms=2_500)
+        for name in ROBOTS if step % 10 == 1 else ():
+            yard.network.publish(name, f"flock/v1/yard/heartbeat/{name}", b"beat", **TELEMETRY)
+        yard.network.run(100)
+        hashes.add(yard.mesh("a")._team.hash)
+    assert hashes == {0}
+
+
 def test_samples_of_a_report_that_somebody_does_not_read_stay_on_the_links():
     yard = Yard()
     yard.has_scans = True
