@@ -400,6 +400,9 @@ UNICAST_RESEND_MAX_MS: Final = 2_000
 measured."""
 TICK_MS: Final = 100
 """The interval at which work that is not urgent runs in a batch, aligned to the monotonic clock."""
+STEADY_MS: Final = 150
+"""The longest time between steady poses, and so the longest that anything waits for one. It is the period of ten poses
+a second with their jitter."""
 HOUSEKEEPING_MS: Final = 1_000
 """Interval of housekeeping, which drops expired bodies from the log and ends the start-up phases that fetch history."""
 PING_INTERVAL_MS: Final = 500

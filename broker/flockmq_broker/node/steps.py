@@ -17,19 +17,15 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from flockmq_broker.base.runtime.tasks import report_defect
-from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.limits import MS, STEADY_MS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_broker.node.turn_schedule import TurnSchedule
-
-STEADY_MS: Final = 150
-"""The longest time between steady poses, and so the longest that anything waits for one. It is the period of ten poses
-a second with their jitter."""
 
 
 class Steps:

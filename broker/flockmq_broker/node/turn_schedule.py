@@ -6,8 +6,7 @@ import asyncio
 import math
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.limits import MS
-from flockmq_broker.node.steps import STEADY_MS
+from flockmq_broker.mesh.limits import MS, STEADY_MS
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from flockmq_broker.node.steps import STEADY_MS
+from flockmq_broker.mesh.limits import STEADY_MS
 from tests.broker.node.fleet import chain
 
 pytestmark = pytest.mark.virtual_time
