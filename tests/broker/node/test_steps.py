@@ -161,3 +161,16 @@ async def test_step_ends_also_if_its_turn_needs_a_commit(nodes, qos):
     node.steps.after_model(lambda: ended.append(True))
     await asyncio.sleep(0.01)
     assert (ended, node.steps.is_running) == ([True], False)
+
+
+async def test_obstacles_that_come_with_a_pose_are_all_sent_before_the_model_runs(nodes):
+    node, order = nodes[0].node, []
+    node.settings.set_fleet_size(3)
+    send = node.links.send_frames
+    node.links.send_frames = lambda now_ns: send(now_ns) and not order.append("frames")
+    node.subscribe(lambda _: order.append("pose"), prefixes=(POSE,), waits_for_disk=False)
+    for name in "moved", "new":
+        node.effects.publish(f"flock/v1/home/obstacle/a/{name}", b'{"ttl_ms":2000}', retained=False)
+        node._turn.send_report()
+    await nodes[0].step(1, 0.001)
+    assert order[:3] == ["frames", "frames", "pose"]
