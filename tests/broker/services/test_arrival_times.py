@@ -22,7 +22,7 @@ async def receive():
         received.clear()
         before_ns = time.monotonic_ns()
         sender.sendto(b"interest", udp._socket.getsockname())
-        time.sleep(0.02)
+        time.sleep(0.02)  # separates the arrival from the read; no assertion depends on its length
         meanwhile()
         read_ns = time.monotonic_ns()
         udp.read()
