@@ -40,7 +40,7 @@ or rests on the map. That of a model with a queue never is, since its backlog wo
 BLOCK_MS: Final = 1
 """Longest time that the event loop blocks for a fast model's urgent result. It equals the clients' time slice."""
 STEP_FACTOR: Final = 4
-"""How much longer both times are in a robot's step, which has no obstacle to relay. The step's end takes a millisecond
+"""Multiplies QUICK_NS and BLOCK_MS in a robot's step, which relays no obstacle. The step's end takes a millisecond
 on a server, and the team's model half of that (measured with cold caches). A Pi 4 is four times slower."""
 
 
@@ -197,7 +197,7 @@ class WorkerProcess:
         self._reply = self._loop.create_future()
         self._timeout_s = timeout_s
         self._deadline_s = self._loop.time() + timeout_s
-        # The timer of an earlier request stays, unless it may run before the next one, and wake the device in vain.
+        # Reuse an earlier timer until half of its time has passed, so that it does not fire between two requests.
         if (
             self._timer is None
             or not self._deadline_s - timeout_s / 2 < self._timer_s <= self._deadline_s
