@@ -13,7 +13,7 @@ from typing import Final
 
 __all__ = ["source_version", "version"]
 
-VERSION: Final = "0.17.0.dev"
+VERSION: Final = "0.18.0.dev"
 """Of this release, or of the next one if it ends in `.dev`."""
 _ROOT: Final = Path(__file__).resolve().parent.parent
 

@@ -37,6 +37,7 @@ COMMITS: Final = {
     "0.14.0": "a07f397a",
     "0.15.0": "49851433",
     "0.16.0": "4a7c2351",
+    "0.17.0": "2cf3cd21",
 }
 """The commit of each release. Tests and benchmarks take its code from there."""
 LAST: Final = [*COMMITS][-1]
