@@ -19,7 +19,7 @@ import msgspec
 from flockmq_agent.contract.catch_up import ALONE, CATCH_UP_S
 from flockmq_agent.contract.local_topics import START_TOPIC
 from flockmq_agent.contract.payloads.problem import STOP, UNCONFIRMED_STOP
-from flockmq_agent.contract.payloads.resources import GRANTS_MAX, STOP_OFF, STOP_ON
+from flockmq_agent.contract.payloads.resources import GRANTS_MAX, STOP_ON
 from flockmq_agent.core.interfaces.commissioning import STOP_ORDER, STOP_SETTING
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
@@ -209,7 +209,7 @@ class PermitKeeper(Part):
         if self.permit.request:
             self._check_for_freeze()
             request = self.permit.request
-            if request in resources.grants or (_drives_on_0_16(resources) and self._trusts_links):
+            if request in resources.grants:
                 self.permit.on_grant(request)
                 self._changed()
 
@@ -306,9 +306,3 @@ class PermitKeeper(Part):
             self._must_share.clear()
             self._stops.share()
             await wait_for_event(self._must_share, REPEAT_S)
-
-
-def _drives_on_0_16(resources: Resources) -> bool:
-    """Return whether a robot counts as holding a permit. Only for 0.16.0: it grants no requests."""
-    is_free = resources.stop == STOP_OFF and not resources.stop_reasons
-    return is_free and resources.release.startswith("0.16.")
