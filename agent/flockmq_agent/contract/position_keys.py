@@ -1,7 +1,7 @@
 """Reads the keys that give a position its meaning, in a scan, a sighting or a pose: frame, unit, age and time stamp.
 
 Only the keys in docs/reference/robot-topics.md count, as they are spelt there.
-`earlier_keys.py` reads those of release 0.6.0. This module does no I/O.
+`ambiguous_keys.py` finds the other spellings. This module does no I/O.
 """
 
 from __future__ import annotations

@@ -107,8 +107,6 @@ class FloorObserver:
         """Track one scan and publish its report. Pass the result to `follow_up` before the next scan."""
         if scan is not None and camera_setting(self._name) in self._world.unconfirmed:
             scan = scan._replace(is_whole=False)
-        interpretation = self._placer.safer_interpretation(scan)
-        sightings = self._placer.safer_sightings(interpretation, sightings, scan, captured_ns)
         placed = self._unproven.applied_to(self._placer.place(sightings, scan, captured_ns))
         self._held_ids.note(placed, self._tracker.tracks.values() if self._tracker else ())
         unplaced = self._unplaced.update(placed.unplaced, time.monotonic_ns())
@@ -120,9 +118,7 @@ class FloorObserver:
         tracker = self._tracker = self._tracker or self._new_tracker(is_camera=placed.is_camera)
         self._world.expire_until(time.monotonic_ns())
         floor = self._world.floor(placed.frame)
-        # A bystander at the other place says nothing about what a key means.
-        keeps_places = bool(interpretation.unsettled)
-        tracker.see(placed.detections, captured_ns, floor, placed.covers, keeps_places=keeps_places)
+        tracker.see(placed.detections, captured_ns, floor, placed.covers)
         if tracker.jumped:
             self._reject(
                 "id",
@@ -148,10 +144,7 @@ class FloorObserver:
             placed = self._placer.overflowing(placed)
             unplaced = self._unplaced.update(placed.unplaced, time.monotonic_ns())
             sent = tracks_that_fit(tracks, placed, unplaced)
-        report = self._pacer.report(placed, sent, time.monotonic_ns())
-        self._publish_report(
-            report and interpretation.report(report, placed.safer_covers), unplaced
-        )
+        self._publish_report(self._pacer.report(placed, sent, time.monotonic_ns()), unplaced)
         return TrackedScan(placed, tracks, floor)
 
     @property

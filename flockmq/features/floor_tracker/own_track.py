@@ -187,7 +187,6 @@ class OwnTrack:
             None if self.has_lost_id else obstacle,
             (round(x * 100) / 100, round(y * 100) / 100) if off_m > DETECTION_OFF_M else None,
             self._second_place(),
-            shift=self.detection.shift_m,
             is_cut_off=self.detection.is_cut_off,
         )  # fmt: skip
 

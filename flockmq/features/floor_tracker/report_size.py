@@ -25,8 +25,7 @@ def tracks_that_fit(
     tracks: tuple[Track, ...], scan: PlacedScan, unplaced: Unplaced | None = None
 ) -> tuple[Track, ...]:
     """Return the tracks for a report. If they are too long, give up their smoothing, and then those missed longest."""
-    safer = None if scan.safer_covers is scan.covers else scan.safer_covers
-    others = scan.covers or scan.kinds, safer, unplaced
+    others = scan.covers or scan.kinds, unplaced
     room = PAYLOAD_BYTES_MAX - HEADER_BYTES - len(_encode(others))
     if len(tracks) * TRACK_BYTES_MAX <= room or len(_encode(tracks)) <= room:
         return tracks

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq.features.floor_tracker.ambiguous_ages import AgedPoses, common_coverage
 from flockmq.features.floor_tracker.last_view import LastView
 from flockmq.features.floor_tracker.unlisted_classes import UnlistedClasses
 from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME, Unplaced, kind_name
 from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.core.config.tables.floor import FloorConfig, position_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
+from flockmq_agent.sensors.floor.ambiguous_keys import remedy_for
 from flockmq_agent.sensors.floor.placement import (
     carried,
     coverage_of,
@@ -25,7 +25,6 @@ from flockmq_agent.sensors.floor.placement import (
     with_pose_error,
 )
 from flockmq_agent.sensors.floor.poses import PoseReader
-from flockmq_agent.sensors.floor.safer_interpretation import SaferInterpretation
 from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE, ScanFaults
 from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.hall import NO_HALL
@@ -70,8 +69,6 @@ class PlacedScan(NamedTuple):
     unplaced: Unplaced | None = None
     gone: tuple[str, ...] | None = None
     """See `FloorScan.gone`."""
-    safer_covers: Coverage | None = None
-    """The part of `covers` that the observer has also seen if the unsettled ambiguous ages are true."""
 
     @property
     def is_blind(self) -> bool:
@@ -89,8 +86,6 @@ class _Viewpoint(NamedTuple):
     """Why a robot has no pose."""
     last_pose: Pose | None = None
     """The last pose of a robot that has none now. Its own detections are placed from there, so that they stop it."""
-    aged: AgedPoses | None = None
-    """The further poses of a robot whose scan or pose has an ambiguous key."""
 
 
 class ScanPlacer:
@@ -133,17 +128,13 @@ class ScanPlacer:
             scan = scan._replace(unplaced=(*scan.unplaced, ANY_KIND))
         sightings, scan = self._in_fleet_words(sightings, scan)
         self._frame = self._frame or self._first_frame(sightings, scan)
-        stated = scan
         if scan.moves_with_device and self._floor.pose_reading:
             sightings, scan, viewpoint = self._from_robot(sightings, scan, at_ns)
         else:
             viewpoint = self._viewpoint(scan, at_ns)
         covers, is_view_known = self._coverage(scan, viewpoint)
-        safer_covers = covers
-        if viewpoint.aged and covers and viewpoint.pose:
-            covers, safer_covers = self._aged_coverages(stated, viewpoint.aged)
-            is_view_known = covers is not None
         faults, events = ScanFaults(self._reject), []
+        self._check_keys(scan, faults)
         if scan.detections is not None:  # a camera has placed both itself
             detections = [
                 detection
@@ -178,68 +169,20 @@ class ScanPlacer:
             scan.held_ms,
             self._unplaced(scan.unplaced, events) if scan.unplaced or events else None,
             scan.gone,
-            safer_covers if is_whole else None,
         )
 
-    def safer_interpretation(self, scan: FloorScan | None) -> SaferInterpretation:
-        """Return what follows from the ambiguous keys of a scan, and from those of the pose that places it."""
-        scan, floor = scan or FloorScan(), self._floor
-        keys = *scan.ambiguous, *self._poses.ambiguous
-        if not keys:
-            return SaferInterpretation()
-        frame = self._frame or self._first_frame((), scan)
-        frames = [frame, f"/{frame}"] + [OWN_FRAME] * bool(
-            scan.pose or floor.pose or self._config.mount
-        )
-        interpretation = SaferInterpretation.of(keys, floor.ambiguous_keys, frames)
-        if flaw := next((key.key for key in interpretation.read if key.is_flaw), ""):
-            self._reject(
-                "coverage",
-                f"the key {flaw} makes a position unusable; check its value, and ambiguous_keys in [floor]",
-            )
-        return interpretation
-
-    def safer_sightings(
-        self,
-        interpretation: SaferInterpretation,
-        sightings: Sequence[Sighting],
-        scan: FloorScan | None,
-        at_ns: int,
-    ) -> Sequence[Sighting]:
-        """Return a scan's sightings in all the frames that its `safer_interpretation` gives them."""
-        if scan is None or not (interpretation.read or interpretation.unsettled):
-            return sightings
-        device = self._poses.last_known(at_ns) or self._floor.fixed_pose
-        pose = scan.pose or mounted(device, self._config.mount)
-        return interpretation.sightings(sightings, pose)
-
-    def _aged_poses(self, scan: FloorScan, at_ns: int) -> AgedPoses | None:
-        """Return the poses that ambiguous keys give the sensor of a robot; None without such keys."""
-        own = self._poses.own
-        if own is None or not (scan.ambiguous or own.ambiguous_ns):
-            return None
-        interpretation = SaferInterpretation.of(scan.ambiguous, self._floor.ambiguous_keys, ())
-        return AgedPoses(own, self._config.mount, interpretation, at_ns)
-
-    def _aged_coverages(
-        self, scan: FloorScan, aged: AgedPoses
-    ) -> tuple[Coverage | None, Coverage | None]:
-        """Return the `covers` and `safer_covers` of a `PlacedScan`."""
-
-        def coverage_from(mount: Pose) -> Coverage | None:
-            moved = carried(scan, mount, 0.0) if scan.moves_with_device else scan
-            return self._coverage(moved, _Viewpoint(moved.pose or mount))[0]
-
-        settled = coverage_from(aged.settled)
-        if settled is None or aged.unsettled == aged.settled:
-            return settled, settled
-        unsettled = coverage_from(aged.unsettled)
-        return settled, unsettled and common_coverage(settled, unsettled)
+    def _check_keys(self, scan: FloorScan, faults: ScanFaults) -> None:
+        """Record a fault for each ambiguous key that `[floor]` does not ignore."""
+        for key, kinds in dict.fromkeys(scan.ambiguous):
+            if not self._floor.ignores(key):
+                faults.end_coverage(f"it has the ambiguous key {key}; {remedy_for(key)}", "scan")
+                for kind in kinds:
+                    faults.unplace(kind)
 
     def overflowing(self, scan: PlacedScan) -> PlacedScan:
         """Return the last scan as it counts if not all of its detections fit into a report."""
         unplaced = self._unplaced([ANY_KIND])
-        return scan._replace(covers=None, safer_covers=None, is_partial=True, unplaced=unplaced)
+        return scan._replace(covers=None, is_partial=True, unplaced=unplaced)
 
     def _unplaced(self, kinds: Sequence[str], events: Sequence[str] = ()) -> Unplaced | None:
         """Return where the last scan's unplaced detections may be; None if nothing puts them on this floor.
@@ -272,8 +215,6 @@ class ScanPlacer:
         if pose is None:
             return moved, scan._replace(detections=()), mount
         scan = carried(scan, pose, mount.gap_s)
-        if mount.aged:
-            scan = scan._replace(detections=tuple(map(mount.aged.moved, scan.detections or ())))
         return moved, scan, mount._replace(pose=mount.pose and scan.pose)
 
     def _in_fleet_words(
@@ -317,17 +258,14 @@ class ScanPlacer:
             return _Viewpoint(None, problem=problem)
         # A scan's pose comes from the same localisation as the robot's.
         stated = None if self._poses.is_off_map else scan.pose
-        aged = self._aged_poses(scan, at_ns)
         try:
             if stated is not None:
                 return _Viewpoint(self._scan_poses.checked(stated, at_ns))
             pose, own = mounted(self._poses.at(at_ns), self._config.mount), self._poses.own
         except PlacementError as error:
             last = self._poses.last_known(at_ns) if stated is None else None
-            return _Viewpoint(
-                None, 0.0, str(error), last and mounted(last, self._config.mount), aged
-            )
-        return _Viewpoint(pose, own.gap_ns(at_ns) / 1e9 if own else 0.0, aged=aged)
+            return _Viewpoint(None, 0.0, str(error), last and mounted(last, self._config.mount))
+        return _Viewpoint(pose, own.gap_ns(at_ns) / 1e9 if own else 0.0)
 
     def _coverage(self, scan: FloorScan, viewpoint: _Viewpoint) -> tuple[Coverage | None, bool]:
         """Return a scan's coverage if it has one, and False if that was refused or a needed pose is missing."""
@@ -418,8 +356,7 @@ class ScanPlacer:
             raise PlacementError(problem)
         if not (is_relative and pose):
             return detection
-        detection = with_pose_error(detection, pose, viewpoint.gap_s)
-        return viewpoint.aged.moved(detection, sighting) if viewpoint.aged else detection
+        return with_pose_error(detection, pose, viewpoint.gap_s)
 
     def _frame_problem(self, frame: object) -> str:
         if frame in ("", OWN_FRAME, self._frame, f"/{self._frame}"):  # ROS 1 writes the slash

@@ -24,12 +24,11 @@ from flockmq_agent.contract.position_keys import (
     read_timestamp,
 )
 from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation, Sighting
-from flockmq_agent.sensors.floor.earlier_keys import (
+from flockmq_agent.sensors.floor.ambiguous_keys import (
     ambiguous_in,
     ambiguous_in_pose,
     ambiguous_in_sighting,
-    former_frame,
-    former_timestamps,
+    ambiguous_timestamps,
     with_documented_keys,
 )
 from flockmq_agent.sensors.floor.placement import check_polygon
@@ -41,7 +40,7 @@ from flockmq_agent.world.floor.geometry import from_pose, opened
 from flockmq_broker.api.runtime import wait_for_event
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+    from collections.abc import AsyncIterator, Callable, Mapping
 
     from flockmq_agent.contract.payloads.floor import Polygon, Pose
     from flockmq_agent.core.config.tables.floor import FloorConfig
@@ -160,9 +159,7 @@ def scan_of(
         for entry in entries:
             faults.unplace(kind_of(entry))
         return Observation(arrived_ns, None, floor=faults.added_to(FloorScan()))
-    of_scan = [
-        ambiguity for ambiguity in ambiguous_in(scan, frame, age_ms) if ambiguity.key not in unknown
-    ]
+    of_scan = [key for key in ambiguous_in(scan, frame, age_ms) if key not in unknown]
     pose, no_pose = None, ""
     if scan.get("pose") is not None:
         poses, pose_frame = (
@@ -175,7 +172,7 @@ def scan_of(
                 of_scan += ambiguous_in_pose(scan["pose"], pose_frame, age_ms + AGE_SPREAD_MS)
         except PlacementError as error:
             faults.end_coverage(no_pose := str(error), "scan")
-    read, age_ms = _sightings(entries, frame, config.frame, pose, no_pose, age_ms, faults)
+    read, age_ms = _sightings(entries, frame, pose, no_pose, age_ms, faults)
     sightings = [sighting for _, sighting in read]
     places = [(sighting.kind, sighting.x_m, sighting.y_m) for sighting in sightings]
     if repetitions and repetitions.is_repeated(
@@ -183,10 +180,15 @@ def scan_of(
     ):
         raise RepeatedScanError
     if repetitions:
-        of_scan += repetitions.ambiguous(places, former_timestamps(scan), arrived_ns)
+        of_scan += repetitions.ambiguous(places, ambiguous_timestamps(scan), arrived_ns)
+    ambiguous = [AmbiguousKey(key, tuple(each.kind for each in sightings)) for key in of_scan]
+    for entry, sighting in read:
+        keys = ambiguous_in_sighting(entry, sighting, age_ms)
+        ambiguous += (AmbiguousKey(key, (sighting.kind,)) for key in keys)
     covers = faults.optional(_covers, scan.get("covers"), frame, pose, config.extent_m)
-    ambiguous = tuple(_ambiguous(of_scan, read, frame, age_ms))
-    floor = faults.added_to(FloorScan(frame=frame, pose=pose, covers=covers, ambiguous=ambiguous))
+    floor = faults.added_to(
+        FloorScan(frame=frame, pose=pose, covers=covers, ambiguous=tuple(ambiguous))
+    )
     # A scan of which nothing is left does not show that the observer's obstacles have gone.
     in_sight = tuple(sightings) if sightings or floor.is_whole else None
     return Observation(arrived_ns - int(age_ms * 1e6), None, in_sight, floor=floor)
@@ -206,7 +208,6 @@ def _decoded(payload: bytes) -> dict[str, Any]:
 def _sightings(
     entries: list[Any],
     frame: str,
-    floor_frame: str,
     pose: Pose | None,
     no_pose: str,
     age_ms: float,
@@ -215,10 +216,10 @@ def _sightings(
     """Return each usable entry with its sighting, and their age. `no_pose` says why the scan's pose is refused."""
     if len(entries) > TRACKS_MAX:
         faults.unplace(ANY_KIND, f"the scan has {len(entries)} objects; send at most {TRACKS_MAX}")
-    sightings, ages_ms, frames = [], [], (OWN_FRAME, floor_frame, f"/{floor_frame}")
+    sightings, ages_ms = [], []
     for entry in entries[:TRACKS_MAX]:
         try:
-            sighting = read_sighting(entry, former_frame(entry, frames) or frame, pose, faults)
+            sighting = read_sighting(entry, frame, pose, faults)
         except PlacementError as error:
             faults.unplace(kind_of(entry), error)
             continue
@@ -233,21 +234,6 @@ def _sightings(
             f"the sightings of one scan differ in age_ms by over {AGE_SPREAD_MS}; list only what this scan has detected"
         )
     return sightings, max((age for age in ages_ms if age <= limit_ms), default=age_ms)
-
-
-def _ambiguous(
-    of_scan: list[AmbiguousKey], read: list[tuple[Any, Sighting]], scan_frame: str, age_ms: float
-) -> Iterator[AmbiguousKey]:
-    """Yield the ambiguous keys of a scan and of its entries.
-
-    If a key of the scan names a coordinate frame, it affects every sighting, so it is yielded again for each.
-    """
-    yield from of_scan
-    frame = next((key for key in of_scan if key.frame), None)
-    for entry, sighting in read:
-        if frame:
-            yield frame._replace(sighting=sighting)
-        yield from ambiguous_in_sighting(entry, sighting, scan_frame, age_ms)
 
 
 def _pose(value: object, poses: PoseReader, frame: str, at_ns: int, age_ms: float) -> Pose:

@@ -171,13 +171,8 @@ class FloorTracker:
         at_ns: int,
         floor: Floor,
         covers: Coverage | None = None,
-        *,
-        keeps_places: bool = False,
     ) -> None:
-        """Update the tracks with one scan of `covers`. `floor` is what this device knows from all observers.
-
-        With `keeps_places`, a detection with two possible places keeps both, even if a known object is at one.
-        """
+        """Update the tracks with one scan of `covers`. `floor` is what this device knows from all observers."""
         self._views, self._floor = Views(floor, self._me, covers), floor
         if standing := self._settings.standing:
             detections = [
@@ -198,8 +193,7 @@ class FloorTracker:
         )
         surprises = [detection for i, detection in enumerate(detections) if i not in continued]
         expected = self._regroup(surprises, at_ns, floor)
-        if not keeps_places:
-            detections = resolved(detections, expected.values())
+        detections = resolved(detections, expected.values())
         for track in self.tracks.values():
             track.filter.predict(elapsed_s, self._process_noise(track.kind, track.rest))
             track.misses += 1

@@ -165,13 +165,6 @@ def test_grid_is_a_view_from_above_with_the_device_facing_up():
     assert values({"grid": [4, 4], "cell_m": 1}, world) == [1] + 7 * [0] + 8 * [-1]
 
 
-def test_grid_of_a_pose_with_an_ambiguous_age_is_free_only_where_both_readings_agree():
-    world = world_of(scan(thing(1, 0.5, 0), covers=Coverage(((-2, -9), (3, -9), (3, 9), (-2, 9)))))
-    own = OwnPose("hall", START_NS - 2 * S, (-2, 0, 0)).followed_by(START_NS - S, (-1, 0, 0))
-    world.floor_state.set_own_pose(own.followed_by(START_NS, (0, 0, 0))._replace(ambiguous_ns=S))
-    assert values({"grid": [6, 1], "cell_m": 1}, world) == [-1, 0, 1, 1, 0, -1]
-
-
 @pytest.mark.parametrize("seed", range(3))
 def test_grid_is_watched_where_the_floor_is(seed):
     random = Random(seed)

@@ -107,26 +107,16 @@ class FloorDetection(NamedTuple):
     """Whether its score is so low that it may only continue an object."""
     other: FloorPlace | None = None
     """Where else the object may be, if its box is ambiguous."""
-    shift_m: tuple[float, float] | None = None
-    """The offset of its places if an ambiguous age is true. The device sets it."""
     is_cut_off: bool = False
     """Whether it is a target whose foot is below a robot's camera, so that its distance is a guess."""
 
 
 class AmbiguousKey(NamedTuple):
-    """What release 0.6.0 read from a key of a message, which other releases took for the program's own."""
+    """A key of a message that may be about its positions, or may be the program's own data."""
 
     key: str
-    is_flaw: bool = False
-    """Whether it makes the position unusable."""
-    age_ms: float = 0.0
-    """By how much it makes the message older."""
-    frame: str = ""
-    """The other frame in which it puts the position."""
-    sighting: Sighting | None = None
-    """The sighting that `frame` is about."""
-    is_applied: bool = False
-    """Whether the key has already set the sighting's frame, as in release 0.7.0. `frame` is then the scan's frame."""
+    kinds: tuple[str, ...] = ()
+    """The class of each detection whose position it puts in doubt."""
 
 
 class FloorScan(NamedTuple):
@@ -160,7 +150,7 @@ class FloorScan(NamedTuple):
     """For a sensor that says when an id has left: those that have since the last scan. Any other id that is no longer
     listed is lost. None: whatever is not listed has gone."""
     ambiguous: tuple[AmbiguousKey, ...] = ()
-    """The keys of a published scan that releases read differently. A sensor in Python has none."""
+    """The ambiguous keys of a published scan. A sensor in Python has none."""
     small_kinds: tuple[str, ...] = ()
     """The classes of targets that are too small to be found in all of `covers`."""
     small_covers: tuple[tuple[float, float], ...] | None = None

@@ -37,16 +37,9 @@ class OccupancyGrid(NamedTuple):
         return Sector(math.hypot(*self.shape) * self.cell_m / 2)
 
     def values(self, moment: FloorMoment) -> FloatArray:
-        """Return the grid around the device's pose. If two poses are possible, a cell is free only if it is in both.
-
-        The device must have a pose.
-        """
-        grid, *others = (self._at(pose, moment) for pose in moment.poses)
-        for other in others:
-            np.copyto(grid, other, where=(other == 1) | (grid == 0))
-        return grid
-
-    def _at(self, pose: Pose, moment: FloorMoment) -> FloatArray:
+        """Return the grid around the device's pose."""
+        pose = moment.pose
+        assert pose is not None, "the caller has checked it"
         rows, columns = self.shape
         cells, floor = rows * columns, moment.floor
         circle = Circle(pose[:2], self.sector.range_m + self.cell_m)

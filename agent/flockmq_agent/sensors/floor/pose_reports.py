@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, Track, TrackReport, kind_name
-from flockmq_agent.core.interfaces.sensor import AmbiguousKey
-from flockmq_agent.sensors.floor.safer_interpretation import SaferInterpretation
 from flockmq_agent.world.floor.bodies import body_variance
 from flockmq_agent.world.floor.own_pose import body_id
 
 if TYPE_CHECKING:
-    from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.core.config.tables.floor import BodyConfig
     from flockmq_agent.world.floor.own_pose import OwnPose
 
@@ -51,8 +47,6 @@ class PoseReporter:
         self._previous_ns = 0
         """When the pose before the newest was measured, reported or not."""
         self._periods_ms: deque[int] = deque(maxlen=PERIODS)
-        self._usable: Pose | None = None
-        """The last pose that all releases accept. While an ambiguous key rejects later ones, the body may be there."""
 
     def report(
         self, own: OwnPose, now_ns: int, fields: dict[str, float] | None = None
@@ -65,12 +59,7 @@ class PoseReporter:
             return None
         x, y, heading = own.pose
         pose = None if own.problem else (round(x, 2), round(y, 2), round(heading, 3))
-        elsewhere = own.jump.before if own.jump else None
-        if own.ambiguous_ns < math.inf:
-            self._usable = own.pose
-        else:
-            elsewhere = self._usable or elsewhere
-        tracks = self._tracks(own, elsewhere)
+        tracks = self._tracks(own)
         fields = fields or {}
         if last is not None and has_pose and pose:
             is_same = (pose, tracks, fields) == (last.pose, last.tracks, last.fields)
@@ -92,12 +81,9 @@ class PoseReporter:
             claim=own.claim,
             fields=fields,
         )
-        if 0 < own.ambiguous_ns < math.inf:
-            age = AmbiguousKey(own.ambiguous_key, age_ms=own.ambiguous_ns / 1e6)
-            return SaferInterpretation(unsettled=(age,)).report(self._last, safer_covers=None)
         return self._last
 
-    def _tracks(self, own: OwnPose, elsewhere: Pose | None) -> tuple[Track, ...]:
+    def _tracks(self, own: OwnPose) -> tuple[Track, ...]:
         if self._body is None:
             return ()
         variance = body_variance(self._body.radius_m)
@@ -106,7 +92,7 @@ class PoseReporter:
         )
         position = round(own.pose[0], 2), round(own.pose[1], 2)
         errors = variance, 0.0, variance, VELOCITY_VARIANCE
-        before = elsewhere and (round(elsewhere[0], 2), round(elsewhere[1], 2))
+        before = own.jump and (round(own.jump.before[0], 2), round(own.jump.before[1], 2))
         return (
             Track(
                 self._id, kind_name(self._body.kind), position, (vx, vy), errors, expected_at=before

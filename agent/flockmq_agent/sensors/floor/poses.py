@@ -22,10 +22,10 @@ from flockmq_agent.contract.position_keys import (
 )
 from flockmq_agent.contract.text.non_finite import is_non_finite, non_finite_fields
 from flockmq_agent.core.config.tables.floor import position_problem, wrapped
-from flockmq_agent.sensors.floor.earlier_keys import (
+from flockmq_agent.sensors.floor.ambiguous_keys import (
     ambiguous_in_pose,
-    former_timestamps,
-    says_invalid,
+    ambiguous_timestamps,
+    remedy_for,
 )
 from flockmq_agent.sensors.floor.headings import HeadingCheck
 from flockmq_agent.sensors.floor.own_motion import OwnMotion
@@ -46,7 +46,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.core.config.tables.floor import FloorConfig
-    from flockmq_agent.core.interfaces.sensor import AmbiguousKey
     from flockmq_agent.core.optional_names.commands import ModelCommandConfig
 
 
@@ -135,8 +134,8 @@ class PoseHistory:
         """A robot's newest pose, which may have expired; None before its first reading."""
         self._was_known = False
         """Whether the robot has had a pose, and has not named another frame since."""
-        self.ambiguous: Sequence[AmbiguousKey] = ()
-        """The keys of the newest pose that releases read differently, and that are not settled."""
+        self._stamp_key = ""
+        """The ambiguous key by which the newest pose is a repetition; empty if there is none."""
         self.is_off_map = False
         """Whether the newest pose that could be read was refused, because nobody can stand there."""
 
@@ -164,7 +163,7 @@ class PoseHistory:
         try:
             fields = _in_plain_keys(fields)
             pose, meaning = self._reader.read(fields, self._config.frame, at_ns)
-            more_ms = self._check_keys(fields, pose, meaning, at_ns)
+            self._check_keys(fields, meaning)
             self._check_place(pose)
         except PlacementError as error:
             self.refuse(error, at_ns)
@@ -172,9 +171,9 @@ class PoseHistory:
                 self._was_known &= _is_in(self._config.frame, read_frame(fields))
             return
         self.claimed, self.mistakes["claim"] = read_claim(fields)
-        if self._repetitions.is_repeated(pose, meaning.timestamp, at_ns):
+        if self._is_repeated(fields, pose, meaning, at_ns):
             return
-        at_ns -= int((meaning.age_ms + more_ms) * 1e6)
+        at_ns -= int(meaning.age_ms * 1e6)
         motion = self._follow(fields, pose, at_ns)
         if motion.heading_problem:
             self.refuse(PlacementError(motion.heading_problem), at_ns)
@@ -189,10 +188,6 @@ class PoseHistory:
             self.fields = own_fields(fields) if self._config.body else {}
         if self._has_safe_commands and before is not None and at_ns >= before.at_ns:
             self.own = self.own._replace(jump=before.jump_to(at_ns, pose))
-        if self.ambiguous:
-            worst = max(self.ambiguous, key=lambda key: (key.is_flaw, key.age_ms))
-            more_ns = math.inf if worst.is_flaw else worst.age_ms * 1e6
-            self.own = self.own._replace(ambiguous_key=worst.key, ambiguous_ns=more_ns)
 
     def _follow(self, fields: Mapping[str, Any], pose: Pose, at_ns: int) -> OwnMotion:
         """Pass a pose to the robot's motion, and return that. It begins anew after an outage of the poses."""
@@ -207,30 +202,21 @@ class PoseHistory:
         self._motion = motion
         return motion
 
-    def _check_keys(
-        self, fields: Mapping[str, Any], pose: Pose, meaning: Meaning, at_ns: int
-    ) -> float:
-        """Record a pose's unsettled ambiguous keys, and return its extra age in ms from keys set to `read`.
+    def _check_keys(self, fields: Mapping[str, Any], meaning: Meaning) -> None:
+        """Raise PlacementError if a pose has an ambiguous key that `[floor]` does not ignore."""
+        for key in ambiguous_in_pose(fields, self._config.frame, meaning.age_ms):
+            if not self._config.ignores(key):
+                raise PlacementError(f"the pose has the ambiguous key {key}; {remedy_for(key)}")
 
-        Raises:
-            PlacementError: A key calls the pose invalid, or is read and is a flaw.
-        """
-        choices, timestamps = (
-            self._config.ambiguous_keys,
-            {} if meaning.timestamp else former_timestamps(fields),
-        )
-        keys = [
-            *ambiguous_in_pose(fields, self._config.frame, meaning.age_ms),
-            *self._repetitions.ambiguous(pose, timestamps, at_ns),
-        ]
-        self.ambiguous = [key for key in keys if key.key not in choices]
-        read = [key for key in keys if choices.get(key.key) == "read"]
-        for key in (*self.ambiguous, *read):
-            if key.is_flaw and (says_invalid(key.key) or key.key in choices):
-                raise PlacementError(
-                    f"the key {key.key} says that the pose is invalid; localise the vehicle"
-                )
-        return max((key.age_ms for key in read), default=0.0)
+    def _is_repeated(
+        self, fields: Mapping[str, Any], pose: Pose, meaning: Meaning, at_ns: int
+    ) -> bool:
+        """Note a pose, and return whether its `timestamp`, or a key that may be one, shows it to be a repetition."""
+        stamps = {} if meaning.timestamp else ambiguous_timestamps(fields)
+        stamps = {key: value for key, value in stamps.items() if not self._config.ignores(key)}
+        self._stamp_key = next(iter(self._repetitions.ambiguous(pose, stamps, at_ns)), "")
+        is_repeated = self._repetitions.is_repeated(pose, meaning.timestamp, at_ns)
+        return is_repeated or bool(self._stamp_key)
 
     def _check_place(self, pose: Pose) -> None:
         """Raise PlacementError if nobody can stand at a pose, and a command with a safe direction rests on it."""
@@ -276,6 +262,8 @@ class PoseHistory:
             return f'the reading "{name}" with the pose has not arrived yet; publish it with {_REQUIRED_KEYS}'
         if self._repetitions.is_frozen and not self.problem:
             return f'the reading "{name}" repeats a pose with the same timestamp; check the localisation'
+        if (key := self._stamp_key) and not self.problem:
+            return f"the pose is repeated with the same {key}, which may be its timestamp; {remedy_for(key)}"
         return (
             self.problem
             or f'the pose is too old; publish the reading "{name}" at least once a second'

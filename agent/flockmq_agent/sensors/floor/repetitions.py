@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.core.interfaces.sensor import AmbiguousKey
-
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -28,7 +26,7 @@ class Repetitions:
         self._last: tuple[object, object] | None = None
         self._since_ns = 0
         self.is_frozen = False
-        self._former: tuple[object, int] = None, 0
+        self._ambiguous: tuple[object, int] = None, 0
         """The last values with their ambiguous timestamps, and since when these have not changed."""
 
     def is_repeated(self, values: object, timestamp: object, at_ns: int) -> bool:
@@ -39,17 +37,15 @@ class Repetitions:
         self.is_frozen = at_ns - self._since_ns > SAME_SECOND_NS
         return self.is_frozen or _splits_seconds(timestamp)
 
-    def ambiguous(
-        self, values: object, timestamps: Mapping[str, object], at_ns: int
-    ) -> list[AmbiguousKey]:
-        """Note the keys of a message that may be timestamps. By these, a repetition is as old as its original."""
-        if (values, timestamps) != self._former[0]:
-            self._former = (values, timestamps), at_ns
-        age_ns = at_ns - self._former[1]
+    def ambiguous(self, values: object, timestamps: Mapping[str, object], at_ns: int) -> list[str]:
+        """Note the keys of a message that may be timestamps, and return them if they show it to be a repetition."""
+        if (values, timestamps) != self._ambiguous[0]:
+            self._ambiguous = (values, timestamps), at_ns
+        age_ns = at_ns - self._ambiguous[1]
         is_repeated = age_ns > (
             0 if any(map(_splits_seconds, timestamps.values())) else SAME_SECOND_NS
         )
-        return [AmbiguousKey(key, age_ms=age_ns / 1e6) for key in timestamps if is_repeated]
+        return list(timestamps) if is_repeated else []
 
 
 def _splits_seconds(timestamp: object) -> bool:

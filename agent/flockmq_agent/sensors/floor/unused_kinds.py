@@ -50,13 +50,13 @@ class UnusedKinds:
         before, self._reported = self._reported, {}
         for need in needs:
             moment = FloorMoment(world.floors(), need.frame, world.device, now_ns)
-            grounds = moment.grounds(need.where)
+            ground = moment.ground(need.where)
             for observer in moment.floor.observers:
                 tracked = (track.kind for track in observer.report.tracks)
                 kinds = set(observer.kinds) or {*before.get(observer.name, ()), *tracked}
                 named = [*(kinds & used), *sorted(kinds - used - self._named_kinds)][:NAMED_MAX]
                 self._reported[observer.name] = named
-                if named and named[0] not in used and grounds and may_see(observer, grounds[0]):
+                if named and named[0] not in used and ground and may_see(observer, ground):
                     yield ProblemFinding(
                         "unused_kinds", f"no input or rule uses what {observer.name} reports",
                         f"it reports {', '.join(named)}, but this device uses only {', '.join(sorted(used))}",

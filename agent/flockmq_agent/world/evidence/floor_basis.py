@@ -89,24 +89,18 @@ def oldest_scan(need: Need, moment: FloorMoment) -> tuple[int, str] | None:
     tried = [where]
     if isinstance(where, Sector) and where.range_m == math.inf:
         tried = [where.limited(NEAR_M), where.limited(REACH_M)]
-    scans = []
-    for number in range(len(moment.grounds(tried[0]))):  # one for each pose
-        oldest = [_oldest_on(tried, number, kind, moment) for kind in need.kinds or [None]]
-        if not any(oldest):
-            return None
-        scans += [(observer.scanned_ns, observer.name) for observer in oldest if observer]
-    return min(scans, default=None)
+    oldest = [_oldest_on(tried, kind, moment) for kind in need.kinds or [None]]
+    return min(((each.scanned_ns, each.name) for each in oldest if each), default=None)
 
 
 def _oldest_on(
-    tried: Sequence[Sector | str], number: int, kind: str | None, moment: FloorMoment
+    tried: Sequence[Sector | str], kind: str | None, moment: FloorMoment
 ) -> Observing | None:
-    """Return the observer of the oldest scan needed for the first of some areas that has one, at one of the poses.
+    """Return the observer of the oldest scan needed for the first of some areas that has one.
 
     Observers that state no coverage are the last resort.
     """
-    for where in tried:
-        ground = moment.grounds(where)[number]
+    for ground in filter(None, map(moment.ground, tried)):
         if oldest := moment.floor.survey(ground, kind).oldest:
             return oldest
         if unstated := [

@@ -88,10 +88,6 @@ class OwnPose(NamedTuple):
     motion: _Motion = _Motion()
     """The robot's velocity and turn rate at `at_ns`, measured from its recent poses. They only continue the pose,
     for over a second, so they follow only gentle changes."""
-    ambiguous_key: str = ""
-    """The JSON key in the newest pose reading that flockmq's releases interpret differently; empty if none."""
-    ambiguous_ns: float = 0.0
-    """The extra age that commands assume for a pose with an ambiguous key; infinite if they cannot use the pose."""
     velocity_mps: Point = (0.0, 0.0)
     """The velocity along the floor's x and y at `at_ns`: as the pose states it, or else estimated."""
     claim: Claim | None = None
@@ -142,7 +138,7 @@ class OwnPose(NamedTuple):
 
     def is_reliable(self, at_ns: int) -> bool:
         """Return whether the pose is current, and has not jumped lately."""
-        return at_ns + self.ambiguous_ns <= self.expires_ns and not self.is_suspect(at_ns)
+        return at_ns <= self.expires_ns and not self.is_suspect(at_ns)
 
     def at(self, at_ns: int) -> Pose:
         """Return the pose at a time: interpolated, or extrapolated along an arc for at most `POSE_LIFETIME_NS`."""
@@ -154,10 +150,6 @@ class OwnPose(NamedTuple):
         x, y = (a + fraction * (b - a) for a, b in zip(start[:2], end[:2], strict=True))
         turn = math.remainder(end[2] - start[2], math.tau)
         return x, y, math.remainder(start[2] + fraction * turn, math.tau)
-
-    def by_ambiguous_age(self, at_ns: int) -> Pose:
-        """Return the pose at a time, assuming that the readings are older by their uncertain age, `ambiguous_ns`."""
-        return self.at(at_ns + (int(self.ambiguous_ns) if self.ambiguous_ns < math.inf else 0))
 
     def gap_ns(self, at_ns: int) -> int:
         """Return how far a time is from the nearest measured pose. The error of `at` grows with it."""

@@ -69,9 +69,7 @@ def of_pose(settings: Settings, basis: FloorBasis) -> Deadline:
     if own is not None and own.is_suspect(basis.at_ns):
         return Deadline.missing("the pose has jumped further than the robot can have moved")
     why = f"the pose {settings.pose} is missing, or older than {settings.age_ns // 1_000_000} ms"
-    at_ns = -math.inf if own is None else own.at_ns - own.ambiguous_ns
-    if own is not None and own.ambiguous_key:
-        why += f", according to its key {own.ambiguous_key}"
+    at_ns = -math.inf if own is None else own.at_ns
     return Deadline(at_ns + settings.age_ns, why, "the pose", at_ns)
 
 
@@ -96,12 +94,11 @@ def of_ground(settings: Settings, basis: FloorBasis, named: NamedSources, now_ns
 def _of_input(settings: Settings, need: Need, moment: FloorMoment) -> Iterator[Deadline]:
     """Yield the deadlines of the objects on an input's ground, and of the parts of it that must not be unwatched."""
     where = need.where.limited(NEAR_M) if isinstance(need.where, Sector) else need.where
-    if not (grounds := moment.grounds(where)):
+    if (ground := moment.ground(where)) is None:
         why = moment.why_unwatched(where) if isinstance(where, str) else moment.why_no_pose()
         yield Deadline.missing(why)
         return
-    for ground in grounds:
-        yield from map(Deadline.missing, _blindness(need, moment, ground))
+    yield from map(Deadline.missing, _blindness(need, moment, ground))
     yield from _of_objects(settings, moment, where, need.kinds)
     yield from (gap.deadline for gap in _lost_places(moment, where, need.kinds))
 
@@ -138,20 +135,20 @@ def _of_watched(settings: Settings, watched: Watched, basis: FloorBasis, now_ns:
     # With `reach`, ground whose scan is too old is merely unwatched.
     since_ns = now_ns - settings.age_ns + LEASE_NS_MIN if watched.reach else -math.inf
     deadlines, gaps = [], []
-    for x, y, heading in moment.poses:
-        ways = ways_from(floor.hall, x, y, sector.range_m)
-        if not ways.is_on_floor:
-            why = f"the pose ({x:.1f}, {y:.1f}) is inside a solid, or outside the walls"
-            return OfGround([Deadline.missing(why)])
-        ground = sector.ground((x, y, heading), floor.hall, watched.body_m)
-        ground = ground._replace(cells=ground.cells & ways.in_range())
-        for kind in scanned_kinds:
-            oldest, cells = floor.survey(ground, kind, since_ns)
-            if oldest is not None:
-                deadlines.append(_of_scan(settings, oldest.scanned_ns, oldest.name))
-            if cells:
-                way_m = ways.to_cells(cells) if watched.reach and oldest else -math.inf
-                gaps.append(_Gap(way_m, _unwatched(moment, ground, ways.nearest(cells), kind)))
+    x, y, heading = moment.pose
+    ways = ways_from(floor.hall, x, y, sector.range_m)
+    if not ways.is_on_floor:
+        why = f"the pose ({x:.1f}, {y:.1f}) is inside a solid, or outside the walls"
+        return OfGround([Deadline.missing(why)])
+    ground = sector.ground((x, y, heading), floor.hall, watched.body_m)
+    ground = ground._replace(cells=ground.cells & ways.in_range())
+    for kind in scanned_kinds:
+        oldest, cells = floor.survey(ground, kind, since_ns)
+        if oldest is not None:
+            deadlines.append(_of_scan(settings, oldest.scanned_ns, oldest.name))
+        if cells:
+            way_m = ways.to_cells(cells) if watched.reach and oldest else -math.inf
+            gaps.append(_Gap(way_m, _unwatched(moment, ground, ways.nearest(cells), kind)))
     gaps += _lost_places(moment, sector, object_kinds)
     deadlines += _of_objects(settings, moment, sector, object_kinds)
 
@@ -218,7 +215,7 @@ def _unwatched(moment: FloorMoment, ground: Ground, cells: int, kind: str) -> st
 
 
 def _unscanned(need: Need, moment: FloorMoment) -> str:
-    where, ground = need.where, next(iter(moment.grounds(need.where)), None)
+    where, ground = need.where, moment.ground(need.where)
     what = "the ground near this device" if isinstance(where, Sector) else f"the zone {where}"
     kinds = f" for {' or '.join(sorted(need.kinds))}" if need.kinds else ""
     return (

@@ -53,7 +53,7 @@ def scene_of(moment: FloorMoment, needs: Collection[Need], age_max_ms: int) -> S
     objects = [_object(source, moment) for source in unique[:OBJECTS_MAX]]
 
     witnesses = {name for scene_object in objects for name in scene_object.observers}
-    grounds = [ground for where in places for ground in moment.grounds(where)]
+    grounds = list(filter(None, map(moment.ground, places)))
     living = {observer.name: observer for observer in floor.observers}
     observers = [
         _observer(observer, moment.now_ns, age_max_ms, is_living=name in living)

@@ -27,7 +27,7 @@ from flockmq_agent.contract.position_keys import (
     read_timestamp,
 )
 from flockmq_agent.core.interfaces.sensor import AmbiguousKey, FloorScan, Observation
-from flockmq_agent.sensors.floor.earlier_keys import former_timestamps
+from flockmq_agent.sensors.floor.ambiguous_keys import ambiguous_timestamps
 from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.sensors.floor.scan_faults import ANY_KIND, UNREADABLE
 from flockmq_agent.sensors.floor.sightings import kind_of
@@ -192,7 +192,8 @@ class HeldById(HoldingMapper):
         self._unplaced.pop(name, None)
         self._changed_ns = measured_ns = scan.captured_ns - age_ns
         if scan.sightings:
-            repeated = repetitions.ambiguous(scan.sightings, former_timestamps(entry), at_ns)
+            stamps = repetitions.ambiguous(scan.sightings, ambiguous_timestamps(entry), at_ns)
+            repeated = (AmbiguousKey(key, (scan.sightings[0].kind,)) for key in stamps)
             ambiguous = *(scan.floor.ambiguous if scan.floor else ()), *repeated
             self._entries[name] = _Entry(scan.sightings[0], measured_ns, at_ns, ambiguous)
         else:

@@ -10,11 +10,11 @@ from flockmq.features.mqtt_sensors.mappings.options import ScanOptions
 from flockmq_agent.contract.position_keys import PlacementError, read_frame
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.sensor import FloorScan
-from flockmq_agent.sensors.floor.earlier_keys import (
+from flockmq_agent.sensors.floor.ambiguous_keys import (
     ambiguous_in_pose,
-    former_frame,
-    former_timestamps,
+    ambiguous_timestamps,
     items_of,
+    spelt_frame,
 )
 from flockmq_agent.sensors.floor.placement import mounted
 from flockmq_agent.sensors.floor.poses import PoseReader
@@ -60,7 +60,7 @@ class ResultReader:
         if not isinstance(result, dict):
             raise PlacementError(f"jq gives {result!r:.40}; give {{x_m, y_m, heading_rad}}")
         frame = (
-            (read_frame(result) or former_frame(result, self._frames))
+            (read_frame(result) or spelt_frame(result, self._frames))
             if self._frames
             else self.frame
         )
@@ -73,9 +73,9 @@ class ResultReader:
         if meaning.timestamp is not None:
             fields["timestamp"] = meaning.timestamp
         # The reader of the pose decides on the ambiguous keys.
-        keys = {ambiguity.key for ambiguity in ambiguous_in_pose(result, frame, meaning.age_ms)}
+        keys = set(ambiguous_in_pose(result, frame, meaning.age_ms))
         ambiguous = {key: value for key, value in items_of(result) if key in keys}
-        return ambiguous | former_timestamps(result) | fields
+        return ambiguous | ambiguous_timestamps(result) | fields
 
     def other_frame(self, result: object) -> str:
         """Return the frame that a pose names if it is not on this floor; otherwise nothing."""
@@ -132,7 +132,7 @@ class ResultReader:
         if isinstance(entry.get("id"), int | float) and abs(entry["id"]) >= EXACT_MAX:
             faults.end_coverage("jq has rounded a long id; convert it with tostring")
             entry = entry | {"id": None}
-        if (named := former_frame(entry, self._frames)) and not read_frame(entry, "sighting"):
+        if (named := spelt_frame(entry, self._frames)) and not read_frame(entry, "sighting"):
             entry = entry | {"frame": named}
         placed = self._boxes.placed(entry) if self._boxes else entry
         self.boxes_beyond += placed is None

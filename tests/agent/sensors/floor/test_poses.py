@@ -148,15 +148,27 @@ def test_pose_may_name_its_frame_its_age_and_other_things(age):
         "frame_id": "/map",
         "child_frame_id": "base_link",
         "z_m": 4,
-        "heading_rad": 0,
+        "heading_rad": math.pi / 2,
         "valid": True,
-        "map": "warehouse.yaml",
-        "latency": 0.02,
         "time": 7.5,
         **age,
     }
     own = history(pose(1, 2, 90), pose(1, 2, 90) | more).own
     assert (own.problem, own.at_ns) == ("", 0.75 * S)
+
+
+@pytest.mark.parametrize("more", [{"map": "warehouse.yaml"}, {"latency": 0.02}, {"heading_rad": 1}])
+@pytest.mark.parametrize("choice", [None, "read", "ignore"])
+def test_pose_with_an_ambiguous_key_is_refused_unless_that_is_ignored(more, choice):
+    choices = dict.fromkeys(more, choice) if choice else {}
+    poses = PoseHistory(FloorConfig(pose="pose", ambiguous_keys=choices))
+    poses.add(pose(1, 2, 90) | more, 0)
+    assert (f'{next(iter(more))} = "ignore"' in poses.problem) == (choice != "ignore")
+
+
+def test_pose_that_repeats_an_ambiguous_stamp_renews_nothing_and_ends_nothing():
+    own = history(*2 * [pose(1, 2, 0) | {"header": {"stamp": 7.25}}]).own
+    assert (own.problem, own.at_ns) == ("", 0)
 
 
 def test_pose_that_is_older_than_the_current_one_does_not_replace_it():

@@ -139,7 +139,7 @@ async def test_plain_obstacle_event_takes_only_a_stated_view_and_only_for_its_ki
         ({"normalized": True}, 1, False),
     ],
 )
-async def test_scan_keeps_the_spellings_of_release_0_6(keys, place, is_whole):
+async def test_scan_may_have_other_spellings_of_its_keys(keys, place, is_whole):
     async with LocalFleet() as fleet:
         gate = await fleet.add_device({"device": "gate"})
         await send(gate, {"objects": [thing("person", 1, 0)], "pose": [4, 0, 0]} | keys)
@@ -147,18 +147,21 @@ async def test_scan_keeps_the_spellings_of_release_0_6(keys, place, is_whole):
 
 
 @pytest.mark.parametrize(
-    ("scan_frame", "keys", "place"),
+    ("scan_frame", "keys", "place", "is_whole"),
     [
-        ("map", {"frameId": "self"}, 5),
-        ("map", {"relative_to": "self"}, 5),
-        ("self", {"FrameID": "map"}, 1),
-        ("map", {"frameId": "left", "seen_by": "self"}, 1),
-        ("map", {"frame": "map", "source_frame": "self"}, 1),
+        ("map", {"frameId": "map", "seen_by": "self"}, 1, True),
+        ("self", {"relative": True}, 5, True),
+        ("map", {"relative_to": "self"}, 1, False),
+        ("self", {"FrameID": "map"}, 5, False),
+        ("map", {"frameId": "left"}, 1, False),
+        ("map", {"frame": "map", "source_frame": "self"}, 1, False),
     ],
 )
-async def test_sighting_keeps_the_frame_that_release_0_6_used(scan_frame, keys, place):
+async def test_ambiguous_key_of_a_sighting_is_a_fault_if_it_names_another_frame(
+    scan_frame, keys, place, is_whole
+):
     async with LocalFleet() as fleet:
         gate = await fleet.add_device({"device": "gate"})
         objects = [thing("person", 1, 0) | keys]
         await send(gate, {"objects": objects, "pose": [4, 0, 0], "frame": scan_frame})
-        assert (places(gate), report_of(gate).is_partial) == ([("person", place, 0)], False)
+        assert (places(gate), report_of(gate).is_partial) == ([("person", place, 0)], not is_whole)

@@ -80,7 +80,7 @@ def test_local_answers_equal_those_from_the_whole_map(number):
         nearest = [each.nearest_to(*here) for each in objects]
         nearest.sort(key=lambda each: (math.dist(here, (each.x_m, each.y_m)), each.id))
         assert floor.nearest(*here, 3, kinds) == nearest[:3]
-    zone, [ground] = floor.zone("press"), moment.grounds(Sector(4))
+    zone, ground = floor.zone("press"), moment.ground(Sector(4))
     assert set(zone.objects) == {e.object for e in whole.cautious if e.may_be_in(outline)}
     assert zone.is_watched() == view.Zone("press", outline, (), whole.coverages).is_watched()
     assert floor.survey(ground, None).gaps == survey(ground, Views(whole.coverages), None)[1]

@@ -1,4 +1,4 @@
-"""A key that releases read differently never starts a robot, drops no detection, and can be settled in device.toml."""
+"""An ambiguous key never starts a robot, drops no detection, and can be ignored in device.toml."""
 
 import asyncio
 import re
@@ -25,7 +25,7 @@ async def start(fleet, scan, pose, **floor):
 
 
 def remedies(device):
-    return [each["do"] for each in device.report()["problems"] if each["kind"] == "ambiguous_key"]
+    return re.findall(r"ambiguous_keys = {.*?}", str(device.report()["problems"]))
 
 
 @pytest.mark.parametrize(
@@ -39,6 +39,7 @@ def remedies(device):
         ([FAR | {"units": "cm"}], {}, "units"),
         ([FAR | {"header": {"age_ms": 900}}], {}, "age_ms"),
         ({"objects": []} | STAMP, {}, "stamp"),
+        ({"objects": [FAR]} | STAMP, {}, "stamp"),
         ([], {"is_valid": False}, "is_valid"),
         ([], {"map-id": "upstairs"}, "map-id"),
         ([], {"ageMs": 900}, "ageMs"),
@@ -48,48 +49,57 @@ def remedies(device):
 async def test_robot_is_held_until_the_remedy_in_its_status_is_applied(scan, pose, key):
     async with LocalFleet() as fleet:
         robot = await start(fleet, scan, pose)
-        assert await robot.limit_after(2) <= (0.2 if key == "stamp" else 0)
+        assert await robot.limit_after(2) == 0
         await until(lambda: remedies(robot.device), "the problem")
-        floor = tomllib.loads(re.search(r"ambiguous_keys = {.*?}", remedies(robot.device)[0])[0])
+        floor = tomllib.loads(remedies(robot.device)[0])
     assert floor == {"ambiguous_keys": {key: "ignore"}}
     async with LocalFleet() as fleet:
         robot = await start(fleet, scan, pose, **floor)
         assert (await robot.limit_after(2.5), remedies(robot.device)) == (1.5, [])
 
 
-@pytest.mark.parametrize(
-    ("choices", "xs"), [({}, [6, 18]), ({"relative": "read", "age_s": "read"}, [18])]
-)
-async def test_program_of_release_0_6_keeps_its_full_speed(choices, xs):
+async def test_keys_that_change_nothing_are_no_fault():
+    scan = [FAR | {"relative": False, "frameId": "map", "units": "m", "age_s": 0}]
+    stamps = count(1)
     async with LocalFleet() as fleet:
-        scan = [thing("person", 6, 0) | {"relative": True, "age_s": 0.05}]
-        robot = await start(fleet, scan, {"is_valid": True}, ambiguous_keys=choices)
-        assert await robot.limit_after(3) == 1.5
-        assert places(robot.device) == [("person", x, 0) for x in xs] + [("robot", 12, 0)]
+        robot = await start(fleet, scan, {"is_valid": True})
+        robot.scan = lambda: {"objects": scan, "header": {"stamp": next(stamps) / 8}}
+        assert (await robot.limit_after(3), remedies(robot.device)) == (1.5, [])
 
 
-async def test_own_keys_leave_a_zone_its_count_and_give_a_robot_no_coverage():
+@pytest.mark.parametrize(("scan", "pose"), [([FAR | {"ageMs": 50}], {}), ([], {"ageMs": 50})])
+async def test_key_that_is_set_to_read_is_a_fault(scan, pose):
+    async with LocalFleet() as fleet:
+        robot = await start(fleet, scan, pose, ambiguous_keys={"ageMs": "read"})
+        assert await robot.limit_after(2) == 0
+        await until(lambda: remedies(robot.device), "the problem")
+
+
+@pytest.mark.parametrize("choice", [None, "ignore"])
+async def test_zone_with_a_trackers_own_keys_is_watched_once_they_are_ignored(choice):
     own = {"age_s": 37, "relative": True, "normalized": True, "map": "a.yaml"}
+    floor = {
+        "zones": {"press": Box(17, -1, 19, 1).corners},
+        "ambiguous_keys": dict.fromkeys(own, choice) if choice else {},
+    }
     async with LocalFleet() as fleet:
-        camera = await add_camera(fleet, [FAR | own], zones={"press": Box(17, -1, 19, 1).corners})
-        robot = await start(fleet, None, {})
+        camera = await add_camera(fleet, [FAR | own], **floor)
         await asyncio.sleep(3)
-        assert camera.world.floor("map").zones["press"].count() == 1
-        assert (robot.limit, places(robot.device)[0]) == (0, ("person", 18, 0))
-        assert "camera/top sends the ambiguous key" in robot.why
+        assert places(camera) == [("person", 18, 0)]
+        assert camera.world.floor("map").zones["press"].count() == (choice and 1)
 
 
 @pytest.mark.parametrize("is_mapped", [False, True])
-async def test_key_that_is_read_moves_a_detection_that_has_an_id(is_mapped):
-    scan = [thing("person", 0.8, 0, id="Anna") | {"relative": True}]
+@pytest.mark.parametrize("keys", [{"relative": True}, {"frame": "self", "ageMs": 250}])
+async def test_detection_that_may_be_elsewhere_holds_a_robot_whoever_else_watches(keys, is_mapped):
+    scan = [thing("person", -9, 0, id="Anna") | keys]
     robot = Vehicle("r1", 12)
-    robot.tables["floor"]["ambiguous_keys"] = {"relative": "read"}
     robot.tables["sensor"] = [{"name": "eye", "scan": {"topics": ["in"], "jq": "."}}]
     async with LocalFleet() as fleet:
         await robot.start(fleet)
         repeat(fleet, "r1", "in" if is_mapped else "local/flockmq/scan/front", lambda: scan)
         assert await robot.limit_after(2) == 0
-        assert places(robot.device) == [("person", 12.8, 0), ("robot", 12, 0)]
+        assert "person" in [kind for kind, *_ in places(robot.device)]
 
 
 async def test_somebody_whose_age_is_that_of_their_track_is_no_glimpse():
@@ -116,7 +126,7 @@ async def test_robot_whose_pose_may_be_unusable_also_counts_at_its_last_place():
         other.said = {"x_m": 0, "frameId": "odom"}
         assert await robot.limit_after(8) == 0
         other.said = {"x_m": 0}
-        assert await robot.limit_after(3) == 1.5
+        await until(lambda: robot.limit == 1.5, "the full speed")
 
 
 @pytest.mark.parametrize(
@@ -128,61 +138,8 @@ async def test_robot_whose_pose_may_be_unusable_also_counts_at_its_last_place():
         {"frame": "self", "objects": [thing("person", 12.8, 0) | {"parent_frame": "map"}]},
     ],
 )
-async def test_detection_counts_with_and_without_a_former_word_for_its_frame(scan):
+async def test_detection_with_two_possible_frames_holds_a_robot(scan):
     async with LocalFleet() as fleet:
         robot = await start(fleet, scan, {})
         assert await robot.limit_after(2) == 0
         await until(lambda: remedies(robot.device), "the problem")
-
-
-@pytest.mark.parametrize(("choice", "is_held"), [(None, True), ("read", True), ("ignore", False)])
-async def test_age_of_a_pose_counts_for_other_robots(choice, is_held):
-    other = Vehicle("r2", 15)
-    other.said = {"ageMs": 900}
-    other.tables["floor"]["ambiguous_keys"] = {"ageMs": choice} if choice else {}
-    async with LocalFleet() as fleet:
-        await other.start(fleet)
-        robot = await start(fleet, [], {})
-        assert (await robot.limit_after(4) <= 0.2) == is_held
-        assert bool(remedies(robot.device)) == (choice is None)
-
-
-async def stopping_place(pose, detection, choices):
-    """Return the pose at which a robot that is pushed towards a person gets the command 0."""
-    robot, person_x = Vehicle("r1", 12), 19.9
-    robot.tables["floor"]["ambiguous_keys"] = choices
-    robot.said = pose
-    origin = (lambda: robot.x) if detection else (lambda: 0)
-    robot.scan = lambda: [thing("person", person_x - origin(), 0) | detection]
-    async with LocalFleet() as fleet:
-        await robot.start(fleet)
-        while robot.x < 16 or robot.limit:
-            robot.x += 0.015
-            await asyncio.sleep(0.01)
-    return robot.x
-
-
-@pytest.mark.parametrize("choices", [{}, {"ageMs": "read"}])
-@pytest.mark.parametrize("is_of_pose", [True, False])
-async def test_moving_robot_stops_as_early_as_with_the_documented_age(is_of_pose, choices):
-    documented, ambiguous = [
-        await stopping_place(*((age, {}) if is_of_pose else ({}, age | {"frame": "self"})), choices)
-        for age in ({"age_ms": 250}, {"ageMs": 250})
-    ]
-    assert ambiguous == pytest.approx(documented, abs=0.1)
-
-
-async def test_detection_with_an_ambiguous_frame_keeps_its_ambiguous_age():
-    documented = await stopping_place({}, {"age_ms": 250, "frame": "self"}, {})
-    ambiguous = await stopping_place({}, {"ageMs": 250, "frameId": "self"}, {})
-    assert ambiguous == pytest.approx(documented, abs=0.1)
-
-
-@pytest.mark.parametrize(("x", "bystander_x"), [(12.8, 24.8), (0.8, 0.8)])
-async def test_bystander_at_one_place_of_a_detection_does_not_clear_the_other(x, bystander_x):
-    async with LocalFleet() as fleet:
-        await add_camera(fleet, [thing("person", bystander_x, 0)])
-        robot = await start(fleet, [], {})
-        await asyncio.sleep(2)
-        robot.scan = lambda: [thing("person", x, 0) | {"source_frame": "self"}]
-        assert await robot.limit_after(8) == 0

@@ -442,7 +442,7 @@ async def test_lens_of_a_camera_is_a_file_beside_the_settings(tmp_path):
 @pytest.mark.parametrize("keys", [{}, BY_ID, BY_TOPIC])
 async def test_mapping_passes_on_the_ambiguous_keys_of_a_scan(keys):
     seen = give(mapped(keys), [ANNA | {"age_s": 2}])
-    assert [(each.key, each.age_ms) for each in seen.floor.ambiguous] == [("age_s", 2_000)]
+    assert [each.key for each in seen.floor.ambiguous] == ["age_s"]
 
 
 async def test_mapping_passes_on_the_ambiguous_keys_of_a_pose():
@@ -451,7 +451,7 @@ async def test_mapping_passes_on_the_ambiguous_keys_of_a_pose():
 
 
 @pytest.mark.parametrize("key", ["map", "map_id", "frameId"])
-async def test_one_of_frames_may_be_named_as_in_release_0_6(key):
+async def test_one_of_frames_may_be_named_with_another_spelling(key):
     (person,) = give(mapped(TURNED), [{"kind": "person", "x": 1, "y": 2, key: "own"}]).sightings
     pose = give(mapped(TURNED, "pose"), POSE | {key: "own"}).reading
     assert (person.x_m, person.y_m) == pytest.approx((8, 1))

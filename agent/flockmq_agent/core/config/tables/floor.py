@@ -139,9 +139,8 @@ class FloorConfig(ConfigTable, frozen=True):
     """Polygons in which nobody can stand and that block the view, such as shelves, for this device only. The `solid`
     of the site's floor plan replaces them."""
     ambiguous_keys: dict[str, Literal["ignore", "read"]] = msgspec.field(default_factory=dict)
-    """How to interpret the keys of scans and poses that had a meaning in one earlier release, as in `{ age_s = "ignore"
-    }`. `ignore` treats a key as the program's own, and `read` gives it that meaning. Default: commands use the safer
-    interpretation."""
+    """The [ambiguous keys](robot-topics.md#ambiguous-keys) of scans and poses that are the program's own data, as in
+    `{ age_s = "ignore" }`. Any other such key is a fault. `read` has no effect."""
     origin: GeoPoint | None = None
     """Latitude and longitude of the point (0, 0), in degrees and the same on all devices. x is then east and y north,
     and poses and agents' reports may have `lat` and `lon` in place of x and y. Raise `extent_m` for more than a
@@ -172,6 +171,10 @@ class FloorConfig(ConfigTable, frozen=True):
     def pose_reading(self) -> str:
         """The name of the reading with the pose; empty if the device has no pose, or a fixed one."""
         return normal_text(self.pose.rpartition("/")[2]) if isinstance(self.pose, str) else ""
+
+    def ignores(self, key: str) -> bool:
+        """Return whether an ambiguous key of a scan or a pose is the program's own data."""
+        return self.ambiguous_keys.get(key) == "ignore"
 
     def pose_topic(self, site: str, device: str) -> str:
         """Return the topic of that reading; empty if there is none."""

@@ -1,13 +1,14 @@
-"""Parses the keys to which only release 0.6.0 gave a meaning. No further keys will be added.
+"""Finds the undocumented keys that may change the meaning of a position, such as `relative` or `ageMs`.
 
 At the top level of a scan, any unknown key ends the coverage, so these keys are simply accepted as other spellings of
-the documented ones. In a sighting, a pose or a header, the other releases ignored them, so a program may use them for
-its own data. There they are *ambiguous*. This module returns what 0.6.0 read from such a key, and
-`safer_interpretation.py` decides what follows from it. This module does no I/O.
+the documented ones. In a sighting, a pose or a header, a program may use them for its own data, so there they are
+*ambiguous*. One whose value would matter is a fault, unless `ambiguous_keys` in `[floor]` ignores it. This module does
+no I/O.
 """
 
 from __future__ import annotations
 
+import json
 import math
 from functools import lru_cache
 from operator import itemgetter
@@ -25,7 +26,6 @@ from flockmq_agent.contract.position_keys import (
     read_number,
     read_text,
 )
-from flockmq_agent.core.interfaces.sensor import AmbiguousKey
 from flockmq_agent.sensors.floor.sightings import SAME_ANGLE_RAD
 
 if TYPE_CHECKING:
@@ -34,12 +34,12 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import Sighting
 
 KEY_CHARACTERS_MAX: Final = 32
-"""Release 0.6.0 gave no meaning to any longer key."""
+"""No spelling is longer."""
 KEYS_MAX: Final = 256
 """Keys whose spelling is cached. A program uses about ten."""
 _VALID: Final = frozenset({"valid", "isvalid", "posevalid", "positionvalid"})
 _RELATIVE: Final = frozenset({"relative", "isrelative"})
-_FORMER_UNITS: Final = frozenset(
+_OTHER_UNITS: Final = frozenset(
     {"cell", "cells", "deg", "degree", "degrees", "normalized", "normalised"}
 )
 _TIME_UNITS: Final = {
@@ -68,14 +68,14 @@ _FLAGS: Final = dict.fromkeys(("relative", "isrelative", "normalized", "normalis
 )  # fmt: skip
 """The Boolean keys, each with the value that leaves the position usable as it is."""
 _WITHOUT_UNIT: Final = frozenset({"age", "latency", "delay"})
-_EARLIER: Final = frozenset({*_DOCUMENTED, *_FLAGS, *_VALID, *_WITHOUT_UNIT})
+_CANDIDATES: Final = frozenset({*_DOCUMENTED, *_FLAGS, *_VALID, *_WITHOUT_UNIT})
 _beginning: Final = itemgetter(slice(KEY_CHARACTERS_MAX))
 
 
 def with_documented_keys(
     scan: Mapping[str, Any], others: Collection[str], frame: str
 ) -> dict[str, Any]:
-    """Return a scan in which those of the keys `others` that 0.6.0 accepted have their documented names.
+    """Return a scan in which those of the keys `others` that are other spellings have their documented names.
 
     A key stays as it is if it contradicts another, or names a frame other than `self` and `frame`. An empty `frame`
     allows any.
@@ -99,8 +99,8 @@ def with_documented_keys(
     return renamed
 
 
-def former_frame(fields: object, frames: Collection[str]) -> str:
-    """Return the frame that a JSON object names with a key of release 0.6.0; empty unless it is in `frames`."""
+def spelt_frame(fields: object, frames: Collection[str]) -> str:
+    """Return the frame that a JSON object names with any spelling of `frame`; empty unless it is in `frames`."""
     for key, value in fields.items() if isinstance(fields, dict) else ():
         if (
             isinstance(value, str)
@@ -120,92 +120,87 @@ def items_of(fields: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
                 yield name[:KEY_CHARACTERS_MAX], content
 
 
-def former_timestamps(fields: Mapping[str, Any]) -> dict[str, object]:
+def ambiguous_timestamps(fields: Mapping[str, Any]) -> dict[str, object]:
     """Return the time stamps that are set, by key."""
     return {
         key: value
-        for key, value in _earlier_items(fields)
+        for key, value in _candidate_items(fields)
         if _DOCUMENTED.get(_normalise(key)) == "timestamp"
         and (any(value.values()) if isinstance(value, dict) else value)
     }
 
 
-def says_invalid(key: str) -> bool:
-    """Return whether an ambiguous key of a pose is another word for `valid`."""
-    return _normalise(key) in _VALID or _FLAGS.get(_normalise(key), False)
-
-
 def ambiguous_in(
     fields: Mapping[str, Any], frame: str, age_ms: float, *, counts_images: bool = True
-) -> Iterator[AmbiguousKey]:
-    """Yield the keys from which 0.6.0 read a flaw, or another frame or a greater age than the documented keys give."""
-    for key, value in _earlier_items(fields):
+) -> Iterator[str]:
+    """Yield the keys that may make a position unusable, or give it another frame or a greater age than these."""
+    for key, value in _candidate_items(fields):
         normalised_key = _normalise(key)
         name = _DOCUMENTED.get(normalised_key, "")
         if key in SIGHTING_AGE_KEYS and key in fields:
-            continue  # all releases that read it agree
+            continue  # it is documented
         try:
             if name in AGE_KEYS:
-                if (more_ms := read_age_ms({name: value}) - age_ms) > 0:
-                    yield AmbiguousKey(key, age_ms=more_ms)
+                matters = read_age_ms({name: value}) > age_ms
             elif name == "frame" or (normalised_key in _RELATIVE and value is True):
                 is_image = (
                     counts_images and normalised_key == "frameid" and isinstance(value, int | float)
                 )
                 named = "" if is_image else read_text({key: value}, key) if name else OWN_FRAME
-                if named and named.removeprefix("/") != frame.removeprefix("/"):
-                    yield AmbiguousKey(key, frame=named)
-            elif _is_flaw(normalised_key, value):
-                yield AmbiguousKey(key, is_flaw=True)
+                matters = named.removeprefix("/") not in {"", frame.removeprefix("/")}
+            else:
+                matters = _is_flaw(normalised_key, value)
         except PlacementError:
-            yield AmbiguousKey(key, is_flaw=True)
+            matters = True
+        if matters:
+            yield key
 
 
 def ambiguous_in_sighting(
-    entry: Mapping[str, Any], sighting: Sighting, scan_frame: str, age_ms: float
-) -> Iterator[AmbiguousKey]:
+    entry: Mapping[str, Any], sighting: Sighting, age_ms: float
+) -> Iterator[str]:
     """Yield the ambiguous keys of the entry from which a sighting was read."""
     is_polar = entry.get("x") is None and entry.get("x_m") is None
-    for ambiguity in ambiguous_in(entry, sighting.frame, age_ms):
-        if ambiguity.frame and read_frame(entry, "sighting") not in {"", ambiguity.frame}:
-            yield AmbiguousKey(ambiguity.key, is_flaw=True)  # 0.6.0 refused two frames
-        elif not (ambiguity.frame and is_polar):
-            yield ambiguity._replace(sighting=sighting)
-    is_moved = (sighting.frame == OWN_FRAME) != (scan_frame == OWN_FRAME)
-    if is_moved and not (is_polar or read_frame(entry, "sighting")):
-        for key, value in entry.items():
-            if former_frame({key: value}, [sighting.frame]):
-                name = key[:KEY_CHARACTERS_MAX]
-                yield AmbiguousKey(name, frame=scan_frame, sighting=sighting, is_applied=True)
+    is_polar &= not read_frame(entry, "sighting")
+    for key in ambiguous_in(entry, sighting.frame, age_ms):
+        names_frame = _DOCUMENTED.get(_normalise(key)) == "frame" or _normalise(key) in _RELATIVE
+        if not (names_frame and is_polar):  # a range and a bearing are relative in any frame
+            yield key
     pose = entry.get("pose")
     is_pose = (isinstance(pose, list) and len(pose) == 3) or (
         isinstance(pose, dict) and "x_m" in pose
     )
     if is_pose and sighting.frame == OWN_FRAME:  # the position may be relative to that pose
-        yield AmbiguousKey("pose", is_flaw=True)
+        yield "pose"
 
 
-def ambiguous_in_pose(
-    fields: Mapping[str, Any], frame: str, age_ms: float
-) -> Iterator[AmbiguousKey]:
-    """Yield the ambiguous keys of a pose that the documented keys accept. Any other frame is a flaw."""
-    for ambiguity in ambiguous_in(fields, frame, age_ms, counts_images=False):
-        yield AmbiguousKey(ambiguity.key, is_flaw=True) if ambiguity.frame else ambiguity
-    for key, value in fields.items() if _has_earlier_keys(fields) else ():
+def ambiguous_in_pose(fields: Mapping[str, Any], frame: str, age_ms: float) -> Iterator[str]:
+    """Yield the ambiguous keys of a pose that the documented keys accept."""
+    yield from ambiguous_in(fields, frame, age_ms, counts_images=False)
+    for key, value in fields.items() if _has_candidates(fields) else ():
         normalised_key = _normalise(key)
         if (normalised_key in _VALID and is_false(value)) or (
             normalised_key in _WITHOUT_UNIT and value
         ):
-            yield AmbiguousKey(key[:KEY_CHARACTERS_MAX], is_flaw=True)
+            yield key[:KEY_CHARACTERS_MAX]
     if _has_two_headings(fields):
-        yield AmbiguousKey("heading_rad", is_flaw=True)
+        yield "heading_rad"
+
+
+def remedy_for(key: str) -> str:
+    """Return what to do about an ambiguous key."""
+    name = key if key.isascii() and key.isidentifier() else json.dumps(key, ensure_ascii=False)
+    return (
+        f'write ambiguous_keys = {{ {name} = "ignore" }} in [floor] if it is the program\'s own, '
+        "or else use the documented key"
+    )
 
 
 def _has_two_headings(pose: Mapping[str, Any]) -> bool:
     try:
         radians, degrees = read_number(pose, "heading_rad"), read_number(pose, "heading_deg")
     except PlacementError:
-        return True
+        return False
     if radians is None or degrees is None:
         return False
     return abs(math.remainder(radians - math.radians(degrees % 360), math.tau)) > SAME_ANGLE_RAD
@@ -216,17 +211,17 @@ def _is_flaw(normalised_key: str, value: object) -> bool:
         return is_false(value) if _FLAGS[normalised_key] else bool(value)
     if _DOCUMENTED.get(normalised_key) == "unit" and isinstance(value, str):
         unit = value.strip().lower()
-        return unit in _FORMER_UNITS or OTHER_UNIT.fullmatch(unit) is not None
+        return unit in _OTHER_UNITS or OTHER_UNIT.fullmatch(unit) is not None
     return False
 
 
-def _has_earlier_keys(fields: Mapping[str, Any]) -> bool:
-    return not _EARLIER.isdisjoint(map(_letters, map(_beginning, fields)))
+def _has_candidates(fields: Mapping[str, Any]) -> bool:
+    return not _CANDIDATES.isdisjoint(map(_letters, map(_beginning, fields)))
 
 
-def _earlier_items(fields: Mapping[str, Any]) -> Iterable[tuple[str, Any]]:
-    """Return `items_of` a JSON object, or nothing if none of its keys had a meaning, as with most programs."""
-    return items_of(fields) if _has_earlier_keys(fields) else ()
+def _candidate_items(fields: Mapping[str, Any]) -> Iterable[tuple[str, Any]]:
+    """Return `items_of` a JSON object, or nothing if none of its keys can be ambiguous, as with most programs."""
+    return items_of(fields) if _has_candidates(fields) else ()
 
 
 def _normalise(key: str) -> str:
