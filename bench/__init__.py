@@ -6,14 +6,8 @@
 """
 
 import sys
-from types import ModuleType
 
-from bench.common.checkouts import MEASURED, import_path
+from bench.common.checkouts import import_path
 
 # An installed flockmq may be that of another checkout.
 sys.path[:0] = [folder for folder in map(str, import_path()) if folder not in sys.path]
-
-# Only for 0.16.0: `--against` finds packing and publishing in its built-in agent.
-if (MEASURED / "agent/flockmq_agent/models/packing/builder.py").exists():
-    sys.modules["flockmq.models"] = _models = ModuleType("flockmq.models")
-    _models.__path__ = [str(MEASURED / "agent/flockmq_agent/models")]

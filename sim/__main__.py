@@ -238,7 +238,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--clients", help="swarm (the seed selects them), or a comma-separated list of roles")
     add("--checks", help="all, or a comma-separated list")
     add = parser.add_argument_group("lives").add_argument
-    add("--releases", help="those that devices run, such as 0.16.0,present; default: present")
+    add("--releases", help="those that devices run, such as 0.17.0,present; default: present")
     return parser
 
 

@@ -184,7 +184,7 @@ class Junction:
             loop_lag_ms=1.275173999601975,
             temperature_c=None,
             at_ms=at_ms,
-            release="0.16.0",
+            release="0.17.0",
             runtime="ai_edge_litert",
             sensors={"sensor": "delivering"},
         )

@@ -80,9 +80,8 @@ class Release:
         return import_module(f"{self._prefix}flockmq_agent.{module}")
 
     def models(self, module: str) -> Any:
-        """Return a module of `flockmq.models`. Only for 0.16.0: it has them in the built-in agent."""
-        package = "flockmq_agent" if self.name == "0.16.0" else "flockmq"
-        return import_module(f"{self._prefix}{package}.models.{module}")
+        """Return a module of `flockmq.models`."""
+        return import_module(f"{self._prefix}flockmq.models.{module}")
 
     def device_class(self) -> Any:
         """Return the class `Device`."""

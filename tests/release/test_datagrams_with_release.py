@@ -42,6 +42,4 @@ async def test_datagrams_cross_to_and_from_the_last_release(tmp_path):
             await until(lambda: not why_not(robot, "relay"), "datagrams from the release")
             await until(lambda: echoed and echoed[-1] > 0, "datagrams at the release")
             assert "bad_frames" not in robot.node.statistics().mesh.counters
-            datagrams = robot.node.datagrams
-            assert [each.takes_bundles for each in datagrams.sender.receivers.values()] == [True]
-            assert datagrams.receiver.refused == 0
+            assert robot.node.datagrams.receiver.refused == 0

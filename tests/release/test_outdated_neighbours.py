@@ -14,13 +14,13 @@ from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(
-    "version", ["0.16.0", "0.16.0.dev0", "0.16.0.dev202701081200+g4a7c2351", "0.100.0", "1.0.0"]
+    "version", ["0.17.0", "0.17.0.dev0", "0.17.0.dev202701101200+g2cf3cd21", "0.100.0", "1.0.0"]
 )
 def test_last_release_and_later_ones_are_supported(version):
     assert is_supported(version)
 
 
-@pytest.mark.parametrize("version", ["0.15.0", "0.9.0", "", "9" * 5_000])
+@pytest.mark.parametrize("version", ["0.16.0", "0.9.0", "", "9" * 5_000])
 def test_older_and_unreadable_releases_are_not(version):
     assert not is_supported(version)
 

@@ -33,8 +33,7 @@ class SignsOfWork(msgspec.Struct, frozen=True, omit_defaults=True):
     """The names of the agents that send heartbeats."""
     has_results: bool = False
     has_withheld_results: bool = False
-    """Only for 0.16.0: its trial ignores this field. Going back would fail otherwise, since it runs no model without a
-    permit."""
+    """Only for 0.17.0: it records the results of a robot without a permit in this field."""
 
     @property
     def has_any_results(self) -> bool:
@@ -45,11 +44,7 @@ class SignsOfWork(msgspec.Struct, frozen=True, omit_defaults=True):
 def signs_in(activity: Activity) -> SignsOfWork:
     """Return the signs of work that a device has recorded."""
     is_regular = sum(activity.at_s - at_s < REGULAR_S for at_s in activity.results_s) > 1
-    return SignsOfWork(
-        tuple(activity.living_agents()),
-        has_results=is_regular and not activity.is_withheld,
-        has_withheld_results=is_regular and activity.is_withheld,
-    )
+    return SignsOfWork(tuple(activity.living_agents()), has_results=is_regular)
 
 
 class UpdateTrial:
@@ -75,7 +70,7 @@ class UpdateTrial:
         if len(beating) < len(self._before.agents):
             silent = ", ".join(name for name in self._before.agents if name not in beating)
             return f"no heartbeats come from {silent}"
-        has_results = signs_in(activity).has_any_results and activity.results_s[-1] > self._began_s
+        has_results = signs_in(activity).has_results and activity.results_s[-1] > self._began_s
         if self._before.has_any_results and not has_results:
             return f"the model gives no results: {activity.why_no_results or 'it gets no readings'}"
         return ""

@@ -45,7 +45,7 @@ class LinkedPair:
 
 
 def test_meshes_send_the_printed_frames_in_order(monkeypatch):
-    monkeypatch.setattr(control_handler, "RELEASE", "0.16.0")
+    monkeypatch.setattr(control_handler, "RELEASE", "0.17.0")
     pair = LinkedPair()
     pair.exchange(0)
     pair.meshes["a"].publish("door", b"open", 0, Policy(qos=1))

@@ -51,11 +51,15 @@ def test_results_must_go_on_or_the_reason_is_given(results_s):
     assert "tnak" in missing_after(WORKING, activity(1, pump=1), activity(2, results_s, pump=2))
 
 
-def test_withheld_results_count_but_are_not_required_of_the_last_release():
+def test_withheld_results_count():
     stopped = msgspec.structs.replace(activity(2, (1, 2), pump=2), is_withheld=True)
     assert not missing_after(WORKING, activity(1, pump=1), stopped)
     assert "tnak" in missing_after(signs_in(stopped), activity(1, pump=1), activity(2, pump=2))
-    assert not signs_in(stopped).has_results
+
+
+def test_withheld_results_that_the_last_release_has_recorded_must_go_on():
+    before = msgspec.json.decode(b'{"has_withheld_results": true}', type=SignsOfWork)
+    assert "tnak" in missing_after(before, activity(1, pump=1), activity(2, pump=2))
 
 
 def test_trial_waits_for_the_second_heartbeat_of_a_slow_agent():

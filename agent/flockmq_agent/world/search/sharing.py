@@ -32,10 +32,7 @@ NEWS_STEPS: Final = 4
 NEWS_S_MIN: Final = 3.0
 """The least such time. It is more than the error in the age of a shared tile."""
 TILE_NAMES: Final = tuple(f"--searched-{number}" for number in range(SEARCH_TILES_MAX))
-"""The last levels of the tiles' topics. No frame's level begins with a hyphen.
-
-Only for 0.16.0: it takes a tile for an empty layout, and uses the last of a device's layouts by name. So these names
-must sort first."""
+"""The last levels of the tiles' topics. No frame's level begins with a hyphen."""
 
 
 class Sharing:

@@ -25,8 +25,6 @@ OUTAGE: Final = 4
 begins such a run."""
 _NONCE: Final = struct.Struct(">IQ")
 _INTEREST: Final = struct.Struct(">Q?")
-_NO_TOPIC: Final = 0
-"""Only for 0.16.0: it adds this reserved topic hash to each interest."""
 
 Address: TypeAlias = Any
 """A datagram's destination address, in whatever form the socket layer uses."""
@@ -109,8 +107,6 @@ class Interest(NamedTuple):
     resets: bool
     """Whether the origin must discard its estimate of the receiver's clock, and start again from `sent_ns`."""
     topics: list[int]
-    takes_bundles: bool = False
-    """Only for 0.16.0: it reads bundles, and no VALUES records."""
 
 
 def encode_interest(interest: Interest) -> bytes:
@@ -127,6 +123,6 @@ def decode_interest(plaintext: bytes) -> Interest:
     if rest or not 0 <= count <= TOPICS_MAX or plaintext[0] >> 7:
         raise InvalidFrameError("datagram request with an invalid size or stamp")
     sent_ns, resets = _INTEREST.unpack_from(plaintext)
-    hashes: list[int] = list(struct.unpack_from(f">{count}Q", plaintext, _INTEREST.size))
-    topics = [topic_hash for topic_hash in hashes if topic_hash != _NO_TOPIC]
-    return Interest(sent_ns, resets, topics, _NO_TOPIC in hashes)
+    return Interest(
+        sent_ns, resets, list(struct.unpack_from(f">{count}Q", plaintext, _INTEREST.size))
+    )

@@ -371,7 +371,7 @@ class BundleBuilder:
         streams: dict[Stream, ReliableStream],
         now_ns: int,
         turn: int,
-        needs_bundle: Callable[[list[Message], int], bool],
+        needs_bundle: Callable[[list[Message]], bool],
         team_carries: Callable[[int, list[Message], int], bool],
     ) -> list[FinishedBundle | Unbundled]:
         """Finish all open bundles, but only a few pieces of large messages.
@@ -405,7 +405,7 @@ class BundleBuilder:
                     blocked_lanes.add(lane)
             elif lane & RELIABLE or not bundle.opened_ns:  # no latest values
                 finished.append(self._finish(lane, bundle, streams, now_ns))
-            elif bundle.mark == LIMITED_FANOUT and not needs_bundle(bundle.messages, now_ns):
+            elif bundle.mark == LIMITED_FANOUT and not needs_bundle(bundle.messages):
                 finished.append(self._unbundled(lane, bundle, is_for_all=False))
             elif bundle.mark == FULL_FANOUT and team_carries(lane, bundle.messages, now_ns):
                 finished.append(self._unbundled(lane, bundle, is_for_all=True))

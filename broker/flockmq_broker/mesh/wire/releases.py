@@ -9,13 +9,13 @@ from flockmq.version import VERSION
 
 RELEASE: Final = VERSION.removesuffix(".dev")
 """What a hello states. A build between two releases counts as the later one."""
-OLDEST_SUPPORTED: Final = "0.16.0"
+OLDEST_SUPPORTED: Final = "0.17.0"
 
 
 def is_supported(version: str) -> bool:
     """Return whether a device with this version can work with this one.
 
-    What follows the numbers does not count: release 0.16.0 calls itself `0.16.0.dev`, with the time of its commit.
+    What follows the numbers does not count: release 0.17.0 calls itself `0.17.0.dev`, with the time of its commit.
     """
     return _numbers(version) >= _numbers(OLDEST_SUPPORTED)
 

@@ -15,9 +15,7 @@ from flockmq.cli.output.progress import waiting
 from flockmq.cli.output.text import count_of, print_json, print_line
 from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedError
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC, REMOVED_TOPIC
-from flockmq_agent.contract.members import members_in
 from flockmq_agent.contract.pending_change import PendingChange
-from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_broker.api.mqtt import FAILURE
 from flockmq_broker.api.runtime import time_limit
 from flockmq_broker.api.topics import is_id
@@ -53,7 +51,6 @@ async def remove(target: Target, name: str, *, as_json: bool = False) -> None:
         )
     with PendingChange(f"the removal of {name}", "repeat the command") as change:
         removed = await _request_removal(target, name, change)
-        members = members_in((await fetch_retained(target, [f"flock/v1/+/status/{name}"])).retained)
     if as_json:
         print_json(removed)
     if removed.alive:
@@ -65,12 +62,6 @@ async def remove(target: Target, name: str, *, as_json: bool = False) -> None:
         raise NotAcceptedError(
             f"{name} is not removed, since its certificate is still valid; first run `flockmq fleet revoke {name} "
             "--via HOST`"
-        )
-    if name in members:
-        # Only for 0.16.0: it ends no membership in a fleet with certificates.
-        raise NotAcceptedError(
-            f"{name} still belongs to the fleet; if the fleet has certificates, revoke {name} and repeat this at a "
-            "device with release 0.17.0 or later; otherwise check that it is switched off"
         )
     if as_json:
         return

@@ -13,7 +13,7 @@ import msgspec
 
 from flockmq.cli.output.text import printable
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.contract.local_topics import OPERATOR_CAUSE, READERS_TOPIC, START_CAUSE
+from flockmq_agent.contract.local_topics import READERS_TOPIC
 from flockmq_agent.contract.members import Member, read_member
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, Resources, decode
 from flockmq_agent.contract.payloads.problem import NOTE, READER
@@ -142,12 +142,6 @@ class RolloutView:
             if status.state == "watched" and status.reason.startswith(NOT_PROVEN):
                 delays[device] = printable(f"on {device}, the version is {status.reason}")
             if status.state != "watched" or (resources := self._consumers.get(device)) is None:
-                continue
-            # Only for 0.16.0: it runs no model without a permit.
-            is_held = not resources.stop_reasons.keys().isdisjoint({OPERATOR_CAUSE, START_CAUSE})
-            if is_held and resources.release.startswith("0.16."):
-                why = "robots of release 0.16.0 give none until `flockmq swarm go`; run that when it is safe to drive"
-                delays["stop"] = f"{WINDOW_WAITS}, and {why}"
                 continue
             for problem in filter(_prevents_results, resources.problems):
                 why = printable(f"{problem.what}: {problem.why}; {problem.do}")

@@ -4,10 +4,7 @@ import math
 
 import pytest
 
-from flockmq_agent.contract.payloads.floor import Claim
 from flockmq_agent.core.parts.events import StopEvent
-from flockmq_agent.sensors.floor.part import FloorPart
-from flockmq_agent.world.floor.state import stand_in_id
 from tests.agent.sensors.floor.rovers import yard
 
 pytestmark = pytest.mark.virtual_time
@@ -72,21 +69,6 @@ async def test_rover_that_has_reached_the_target_keeps_it_when_its_former_holder
         await team.fleet.heal()
         await team.run(1)
         assert team.holders() == {"b"}
-
-
-@pytest.mark.slow
-async def test_holder_with_the_last_release_keeps_its_target_against_a_nearer_returning_rover():
-    """Only for 0.16.0: its first claim has the turn 0, and its rank never changes."""
-    claim = Claim(stand_in_id(("", "s1")), 0, 9.0)
-    async with yard("ab") as team:
-        old = team.fleet.device("a")._parts.require(FloorPart)._claim
-        old._with_claim = lambda own: own._replace(claim=claim)
-        team.fleet.cut("b")
-        team.poses["b"] = at(3)
-        await team.run(4)
-        await team.fleet.heal()
-        await team.run(2)
-        assert team.holders() == {"a"}
 
 
 BAD_POSES = {

@@ -52,12 +52,12 @@ def scan(network, count, **options):
         network.run(100)
 
 
-def record_of(network, name, topic="t", *, is_old=False):
+def record_of(network, name, topic="t"):
     """Return the record that a device would put into a datagram for a new message."""
     near, far = ends(99, "spy")
     sender = mesh(network, name).datagram_sender
     sender.add(near, network.now_ns)
-    interest = Interest(network.now_ns, False, mesh(network).interests.topics("a") + [0] * is_old)
+    interest = Interest(network.now_ns, False, mesh(network).interests.topics("a"))
     sender.receive(far.seal(encode_interest(interest)).data, None, network.now_ns)
     mesh(network, name).publish(topic, b"genuine", network.now_ns, Policy(lifetime_ms=500))
     mesh(network, name).finish_bundles(network.now_ns)
@@ -169,8 +169,7 @@ def test_datagram_from_the_future_is_dropped_and_resets_the_bound():
     assert len(network.payloads("c")) == 1
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_values_count_as_those_of_the_channels_origin_and_need_its_permission(tmp_path, is_old):
+def test_values_count_as_those_of_the_channels_origin_and_need_its_permission(tmp_path):
     identities, foreign = FleetIdentities(tmp_path, now_ms=WALL_MS), "flock/v1/town/tracks/b/eye"
     for name in "abc":
         identities.join(name)
@@ -181,8 +180,8 @@ def test_values_count_as_those_of_the_channels_origin_and_need_its_permission(tm
     )
     mesh(network).interests.add("b", foreign, NEVER_NS)
     for origin, topic in ("b", foreign), ("a", foreign), ("a", "t"):
-        record = record_of(network, origin, topic, is_old=is_old)
-        assert record[0] == (frame.TIMED if is_old else frame.VALUES)
+        record = record_of(network, origin, topic)
+        assert record[0] == frame.VALUES
         inject(network, record)
     assert [(each[0], *each[2:4]) for each in network.devices["c"].received] == [
         ("a", "t", b"genuine")
@@ -306,11 +305,10 @@ def test_stalest_subscription_is_evicted_for_a_new_one():
 @given(
     st.binary(max_size=80),
     st.sampled_from(["t", "flock/v1/town/tracks/a/eye", "compressed" * 30]),
-    st.booleans(),
 )
-def test_no_plaintext_of_a_member_raises(noise, topic, is_old):
+def test_no_plaintext_of_a_member_raises(noise, topic):
     network = row(topics=(topic,))
-    record = record_of(network, "a", topic, is_old=is_old)
+    record = record_of(network, "a", topic)
     for at in range(len(record)):
         inject(network, record[:at] + noise[:2] + record[at + len(noise[:2]) :])
     inject(network, noise)

@@ -61,8 +61,7 @@ async def test_statuses_of_a_former_site_are_not_listed(tmp_path):
 @pytest.mark.parametrize(
     ("state", "report", "reason"),
     [
-        ("watched", {"stop_reasons": {"operator": "x"}, "release": "0.16.0"}, "flockmq swarm go"),
-        ("watched", {"stop_reasons": {"operator": "x"}, "release": "0.17.0"}, None),
+        ("watched", {"stop_reasons": {"operator": "x"}}, None),
         ("watched", {"stop": STOP_OFF, "problems": (STARVED,)}, "on a, it gives no results"),
         (
             "watched",
