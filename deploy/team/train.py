@@ -27,7 +27,6 @@ TEST_SEEDS, TEST_S = range(1000, 1008), 30  # after that time, the litter runs o
 GRIPPER_M, DOCK = 0.45, (-4, -4)
 SPEEDS, TURNS = torch.arange(-4, 9) / 10, torch.arange(-8, 9) / 4  # the commands to choose from
 OPTIONS = """\
-range = ["command=-0.4:0.8,-2:2", "choice=0:6", "arrived=0:1", "in_reach=0:1"]
 canary_share = 0.2  # one of five rovers tries this version first,
 health_window = 10  # for this many seconds
 """

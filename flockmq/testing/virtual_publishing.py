@@ -39,7 +39,9 @@ async def publish_in_process(
             pack_version(models, version, directory / "package")
         package = read_package(directory / "package")
         fleet = await fetch_retained(access, topics_of(version.model))
-        signed = sign_package(package.draft, {}, fleet, Signer(None, fleet.of_all_sites), DAYS)
+        signed = sign_package(
+            package.draft, package, {}, fleet, Signer(None, fleet.of_all_sites), DAYS
+        )
         await upload(access, fleet, signed.payload, signed.manifest, package)
     await publish_signed(signed, access, None, watches=False)
     if devices:

@@ -25,6 +25,9 @@ _Deviations: TypeAlias = Annotated[
     tuple[Annotated[float, Meta(gt=0)], ...], Meta(min_length=1, max_length=3)
 ]
 _Bound: TypeAlias = Annotated[float, Meta(ge=-BOUND_MAX, le=BOUND_MAX)]
+OutputBounds: TypeAlias = Annotated[
+    tuple[tuple[_Bound, _Bound], ...], Meta(min_length=1, max_length=BOUNDS_MAX)
+]
 PixelScaling: TypeAlias = tuple[_Means, _Deviations]
 ChannelOrder: TypeAlias = Literal["rgb", "bgr"]
 
@@ -62,7 +65,7 @@ class OutputRange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     output: Annotated[int, Meta(ge=0, lt=TENSORS_MAX)]
     """The position of the output, not counting those that are fed back."""
-    bounds: Annotated[tuple[tuple[_Bound, _Bound], ...], Meta(min_length=1, max_length=BOUNDS_MAX)]
+    bounds: OutputBounds
     """See `TensorInfo.bounds`."""
 
     def __post_init__(self) -> None:

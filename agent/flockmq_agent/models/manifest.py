@@ -32,10 +32,10 @@ from msgspec import Meta
 from flockmq_agent.contract.limits import AT_MS_MAX
 from flockmq_agent.contract.payloads.base import Id, Sha256, Version
 from flockmq_agent.contract.text.printable import one_line
-from flockmq_agent.core.interfaces.backend import TensorInfo
+from flockmq_agent.core.interfaces.backend import Bounds, TensorInfo
 from flockmq_agent.engine.limits import TENSORS_MAX
 from flockmq_agent.engine.model_kinds import Kind
-from flockmq_agent.engine.model_options import AS_DECLARED, ModelOptions
+from flockmq_agent.engine.model_options import AS_DECLARED, ModelOptions, OutputBounds
 from flockmq_agent.models.cases import CASES_MAX, Case
 from flockmq_agent.models.file_digests import FileDigests
 from flockmq_agent.models.limits import DELTAS_MAX
@@ -305,6 +305,8 @@ class VersionRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     """None if it is that of the manifest which lists this version."""
     cases: Annotated[tuple[ShortDigest, ...], Meta(max_length=CASES_MAX)] = ()
     """The digests of the cases that it has passed."""
+    ranges: Annotated[dict[TensorName, OutputBounds], Meta(max_length=TENSORS_MAX)] = {}
+    """The ranges with which it ran; see `Draft.named_ranges`. Commands up to release 0.17.0 omit them."""
 
 
 class EarlierConsent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -363,6 +365,9 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     """The package's settings for running the model, such as state, classes and softmax; unset if it has none."""
     own_keys: Annotated[tuple[Id, ...], Meta(max_length=8)] | msgspec.UnsetType = msgspec.UNSET
     """The keys of a camera, such as `labels`, in which this detector differs from it on purpose."""
+    ranges_are: Literal["inherited", "none"] | msgspec.UnsetType = msgspec.UNSET
+    """Whether the output ranges are those of an earlier version, or the version states that it has none. If this is
+    unset and it has no ranges of its own, it inherits them when it is published. Devices read only `options`."""
 
     def __post_init__(self) -> None:
         """Refuse a draft whose variants, tensors, sample, deltas or stages are inconsistent."""
@@ -414,6 +419,15 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
                 for output in self.tensors.outputs
             ]
         )
+
+    @property
+    def named_ranges(self) -> dict[str, Bounds]:
+        """The bounds of each clipped output, by its name."""
+        return {output.name: output.bounds for output in self.results if output.bounds}
+
+    def as_stated(self) -> Self:
+        """Return the version without inherited ranges, which do not make it another version."""
+        return self.with_options(ranges=()) if self.ranges_are == "inherited" else self
 
     @property
     def why_not_shared(self) -> str:

@@ -388,15 +388,13 @@ def make_sample(
         raise ModelUnusable(
             "the sample's output is not finite; set --low and --high to the model's input range"
         )
-    # The shortest text that gives the same float32.
-    short = tuple(float(str(value)) for value in expected)
     random_spans = (
         find_random_spans(lambda: _run(backend, sample), output, backend.outputs)
         if may_be_random
         else ()
     )
     sample = msgspec.structs.replace(
-        sample, expected=short, random_spans=random_spans or msgspec.UNSET
+        sample, expected=_shortest(expected), random_spans=random_spans or msgspec.UNSET
     )
     tolerance = described.tolerance
     if tolerance is None:
@@ -404,6 +402,17 @@ def make_sample(
         span = float(np.max(checked) - np.min(checked)) if len(checked) else 0.0
         tolerance = STEPS_TOLERATED * step if step else max(1e-4, SPAN_TOLERATED * span)
     return msgspec.structs.replace(sample, tolerance=tolerance)
+
+
+def rerun_sample(sample: Sample, backend: Backend) -> Sample:
+    """Return a sample that expects what this model gives. Raises ModelUnusable."""
+    expected = _run(backend, sample)[:: sample.stride]
+    return msgspec.structs.replace(sample, expected=_shortest(expected))
+
+
+def _shortest(values: FloatArray) -> tuple[float, ...]:
+    """Return the numbers with the shortest text that gives the same float32."""
+    return tuple(float(str(value)) for value in values)
 
 
 def _run(backend: Backend, sample: Sample) -> FloatArray:

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq_agent.contract.messages import ModelState
+    from flockmq_agent.core.interfaces.backend import Bounds
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
     from flockmq_agent.core.signed_documents.signer import Signer
     from flockmq_agent.models.cases import Case
@@ -77,8 +78,8 @@ def short_digest(value: object) -> str:
 
 def record_of(draft: Draft) -> VersionRecord:
     """Return what tells a version from all others."""
-    classes = draft.options.classes
-    options = replace(draft.options, classes=None)  # their compressed form depends on the machine
+    classes = draft.options.classes  # their compressed form depends on the machine
+    options = replace(draft.as_stated().options, classes=None)
     return VersionRecord(
         version=draft.version,
         file=draft.variants[0].content.sha256[:DIGEST_CHARACTERS],
@@ -86,6 +87,7 @@ def record_of(draft: Draft) -> VersionRecord:
         shape=draft.inputs[0].shape if draft.detection.format and draft.inputs else (),
         detection=draft.detection,
         cases=tuple(map(short_digest, draft.cases)),
+        ranges=draft.named_ranges,
     )
 
 
@@ -185,6 +187,19 @@ class Lineage:
         """Return the cases of the current manifest that a version has passed when it ran."""
         record, cases = self._find(draft), self.current.cases if self.current else ()
         return [case for case in cases if record and short_digest(case) in record.cases]
+
+    def ranges_for(self, draft: Draft) -> tuple[str, dict[str, Bounds]]:
+        """Return the name and the output ranges of the version from which another one inherits them.
+
+        A version that has run with ranges gets those again. Any other gets those of the version that it replaces,
+        which after a failed version is the one before.
+        """
+        ran = self._find(draft)
+        replaced = self.records[-1] if self.is_current_rejected and self.records else None
+        for record in ran, replaced, self.current and record_of(self.current):
+            if record and record.ranges:
+                return record.version, record.ranges
+        return "", {}
 
     def _find(self, draft: Draft) -> VersionRecord | None:
         own = record_of(draft)

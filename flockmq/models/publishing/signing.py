@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from flockmq.models.packing.output_ranges import with_inherited_ranges
 from flockmq.models.publishing.consent import with_earlier_consent
 from flockmq.models.publishing.history import note_states, remember
 from flockmq.models.publishing.lineage import Lineage
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
+    from flockmq.models.publishing.upload import VersionFiles
     from flockmq_agent.core.signed_documents.access import FleetAccess
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
     from flockmq_agent.core.signed_documents.signer import Signer
@@ -153,6 +155,7 @@ def sign_version(
 
 def sign_package(
     draft: Draft,
+    files: VersionFiles,
     options: Mapping[str, float],
     fleet: FleetSnapshot,
     signer: Signer,
@@ -163,7 +166,8 @@ def sign_package(
 ) -> SignedVersion:
     """Sign the version of a package, with `options` in place of the package's rollout settings. See `sign_version`.
 
-    If that goes back to a version that has run, nothing of the versions since may stop it: neither their inputs,
+    A version that says nothing about output ranges inherits them.
+    If it goes back to a version that has run, nothing of the versions since may stop it: neither their inputs,
     outputs and classes, nor their speed, their forecasts and their cases.
     """
     lineage, rollout = Lineage(draft.name, fleet, signer), draft.rollout
@@ -178,8 +182,26 @@ def sign_package(
         passed = () if replace_cases else lineage.cases_passed_by(draft)
         draft = msgspec.structs.replace(draft, cases=merge_cases(draft.cases, passed)[:CASES_MAX])
         replace_cases = True
+    draft = _with_earlier_ranges(draft, files, lineage)
     draft = msgspec.structs.replace(draft, rollout=msgspec.structs.replace(rollout, **options))
     return sign_version(draft, fleet, signer, days, counter, replace_cases=replace_cases)
+
+
+def _with_earlier_ranges(draft: Draft, files: VersionFiles, lineage: Lineage) -> Draft:
+    """Return a version with the output ranges that it inherits. Raises ModelUnusable if they do not fit a new one."""
+    source, ranges = lineage.ranges_for(draft)
+    if not ranges or draft.ranges_are == "none" or draft.as_stated().options.ranges:
+        return draft
+    try:
+        return with_inherited_ranges(draft, ranges, files.read_content)
+    except ModelUnusable as error:
+        if lineage.has_run(draft):
+            return draft
+        raise ModelUnusable(
+            f"version {draft.version} cannot keep the output ranges of version {source}: {error}. Pack it with its "
+            "own --range, or with --range none; in a swarm's folder, that is `range` in "
+            f"{draft.name}-{draft.version}.toml"
+        ) from None
 
 
 def _with_cases_of(current: Manifest, draft: Draft) -> Draft:

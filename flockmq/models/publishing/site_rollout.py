@@ -104,6 +104,7 @@ async def publish_to_sites(
         signed = {
             topic: sign_package(
                 draft,
+                package,
                 options or {},
                 FleetSnapshot(site, "", session.retained),
                 session.signer,

@@ -102,7 +102,7 @@ async def test_operator_who_loses_a_counter_conflict_sees_the_winning_version(
     days, empty_fleet = 1, FleetSnapshot(SITE, "a", {})
     for made_ms in range(wall_ms(), 0, -1):  # until the late manifest loses by its digest
         monkeypatch.setattr(signing, "wall_ms", lambda made_ms=made_ms: made_ms)
-        signed = signing.sign_package(late, {}, empty_fleet, Signer(None, {}), days)
+        signed = signing.sign_package(late, None, {}, empty_fleet, Signer(None, {}), days)
         if manifest_digest(signed.payload) < manifest_digest(counts):
             break
     asked = model_publish.fetch_retained

@@ -7,15 +7,11 @@ import pytest
 
 from flockmq.cli.commands.model.version_notes import notes_on
 from flockmq.models.publishing.lineage import EARLIER_BYTES_MAX
-from flockmq.models.publishing.signing import sign_package
 from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
-from flockmq_agent.contract.messages import ModelStatus, encode
 from flockmq_agent.core.signed_documents.history import TriedVersion
-from flockmq_agent.core.signed_documents.retained import FleetSnapshot
-from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.engine.model_kinds import Kind
 from flockmq_agent.models.cases import Case, Expectation
-from flockmq_agent.models.file_digests import digests_of, sha256_of
+from flockmq_agent.models.file_digests import digests_of
 from flockmq_agent.models.manifest import (
     EARLIER_MAX,
     Detection,
@@ -23,12 +19,10 @@ from flockmq_agent.models.manifest import (
     Tensors,
     Variant,
     encode_manifest,
-    read_manifest,
 )
 from flockmq_broker.api.security import write_envelope
 from tests.agent.models.manifests import manifest
-
-NO_CONSENT = "wrong shape: it no longer takes inputs.rock; --ignore-readers overrides this"
+from tests.models.publishing.reporting_fleet import NO_CONSENT, Fleet
 
 
 def driver(version, inputs="lidar", output="speed", cases=""):
@@ -50,23 +44,6 @@ def driver(version, inputs="lidar", output="speed", cases=""):
 
 def detector(version, labels, format_="ssd"):
     return manifest(version=str(version), detection=Detection(format=format_, labels=tuple(labels)))
-
-
-class Fleet:
-    def __init__(self):
-        self.seen = FleetSnapshot("town", "a", {})
-
-    def publish(self, draft, *states, consents=False):
-        """Publish a version, and return its manifest. Each device then reports a state, or `NO_CONSENT`."""
-        options = {"ignores_readers": True} if consents else {}
-        signed = sign_package(draft, options, self.seen, Signer(None, self.seen.retained), days=1)
-        digest = sha256_of(signed.data)
-        self.seen.retained["flock/v1/town/model/forecast"] = signed.payload
-        for device, state in enumerate(states or ["active"]):
-            outcome = ("failed", state) if state == NO_CONSENT else (state, "")
-            status = ModelStatus("forecast", draft.version, digest, digest, *outcome, 0, None, {})
-            self.seen.retained[f"flock/v1/town/model-status/r{device}/forecast"] = encode(status)
-        return read_manifest(signed.data)
 
 
 @pytest.fixture

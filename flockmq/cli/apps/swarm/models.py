@@ -12,6 +12,8 @@ not numbers count as the lowest or highest only if there are no others.
 from __future__ import annotations
 
 import re
+from contextlib import suppress
+from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -78,6 +80,9 @@ class FolderModels:
         self.site = config.site
         self.main = config.model.name if config.model else ""
         """The model of `[model]`; empty if there is none."""
+        self.input_keys = list(config.model.inputs) if config.model else []
+        """The inputs of that model which the config file feeds."""
+        self.uses_offloading = config.uses_offloading
         self.picture_keys = list(config.model.picture_inputs) if config.model else []
         """The inputs of that model which take pictures."""
         ask = config.ask
@@ -192,6 +197,15 @@ class FolderModels:
             format=options.format or ("ssd" if cameras else ""),
             cases=options.cases or self._cases(version),
         )
+
+    def ranges_before(self, version: Version) -> tuple[str, ...]:
+        """Return `range` of the nearest lower version that has this key, and whose options can be read."""
+        lower = takewhile(lambda each: each.stem != version.stem, self.versions())
+        for earlier in reversed([each for each in lower if each.model == version.model]):
+            with suppress(ConfigError):
+                if ranges := self.pack_options(earlier).range:
+                    return ranges
+        return ()
 
     def _cases(self, version: Version) -> str:
         """Return the path of a version's own cases, or else of the common ones; empty if there are none.

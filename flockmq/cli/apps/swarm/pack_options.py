@@ -67,6 +67,8 @@ def pack_options_of(table: dict[str, Any], file: Path) -> PackOptions:
     """
     keys = {key.replace("-", "_"): value for key, value in whole_numbers(table).items()}
     keys |= {key: [keys[key]] for key in _REPEATED if isinstance(keys.get(key), str)}
+    if keys.get("range") == []:
+        keys["range"] = ["none"]
     try:
         options = msgspec.convert(keys, PackOptions)
     except msgspec.ValidationError as error:

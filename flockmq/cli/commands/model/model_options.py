@@ -23,9 +23,10 @@ from flockmq_agent.models.cases import describe_tensors
 from flockmq_agent.models.label_files.reader import read_label_file
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Collection, Iterator, Sequence
     from pathlib import Path
 
+    from flockmq.cli.commands.model.packing_options import FolderUse
     from flockmq_agent.core.interfaces.backend import Backend, TensorInfo
     from flockmq_agent.engine.model_options import ChannelOrder
     from flockmq_agent.models.manifest import Draft
@@ -185,18 +186,20 @@ def softmax_position(options: ModelOptions, backend: Backend) -> int:
     return at
 
 
-def _describe_possible_state(backend: Backend) -> Iterator[str]:
-    """Yield a note for each input after the first that has the shape of one of several outputs."""
+def _describe_possible_state(backend: Backend, fed_inputs: Collection[str]) -> Iterator[str]:
+    """Yield a note for each input after the first that is not fed, and has the shape of one of several outputs."""
     for tensor in backend.inputs[1:] if len(backend.outputs) > 1 else ():
         alike = [
             each.name for each in backend.outputs if each.is_float and each.shape == tensor.shape
         ]
-        if tensor.is_float and alike:
+        if tensor.is_float and alike and tensor.name not in fed_inputs:
             values = " or ".join(f"{name}={tensor.name}" for name in alike)
             yield f"note: if {tensor.name} is recurrent state, feed it back by adding {values} to the option `state`"
 
 
-def describe_model_options(draft: Draft, backend: Backend) -> Iterator[str]:
+def describe_model_options(
+    draft: Draft, backend: Backend, folder: FolderUse | None = None
+) -> Iterator[str]:
     """Yield what an operator must know about a version's inputs, state and results."""
     if order := draft.options.channels:
         yield f"the model gets images as {order.upper()}"
@@ -222,7 +225,7 @@ def describe_model_options(draft: Draft, backend: Backend) -> Iterator[str]:
                 f"{tensor.name} is quantised: "
                 f"results have real numbers from {low:.3g} to {high:.3g}, not {tensor.dtype}"
             )
-    yield from _describe_possible_state(backend)
+    yield from _describe_possible_state(backend, folder.fed_inputs if folder else ())
     if options.state is StateKind.CLEARED:
         yield f"the model's state is cleared before each inference; for a streaming model, add --state {KEEP}"
     if options.state is StateKind.KEPT:
@@ -231,7 +234,7 @@ def describe_model_options(draft: Draft, backend: Backend) -> Iterator[str]:
             yield "[ask] does not offload it, and a device with [share] keeps the state of one caller at a time"
     if options.joined:
         yield f"stage {draft.stages[-1].name} takes {', '.join(options.joined)} from inputs in [share] of its device"
-    if draft.why_not_shared:
+    if draft.why_not_shared and (folder is None or folder.is_offloaded):
         yield f"note: the whole model cannot be offloaded to other devices: {draft.why_not_shared}"
     outputs = options.describe_outputs(backend.outputs)
     for at, tensor in enumerate(outputs):

@@ -93,7 +93,8 @@ Ranges = Annotated[
     typer.Option(
         metavar="OUTPUT=MIN:MAX",
         help="Clip an output to this range; may be repeated. For one range per element of its last dimension, "
-        "separate them with commas, as in command=-0.4:0.8,-2:2.",
+        "separate them with commas, as in command=-0.4:0.8,-2:2. Without this option, a version keeps the ranges "
+        "of the one that it replaces; `none` removes them.",
     ),
 ]
 Mean = Annotated[

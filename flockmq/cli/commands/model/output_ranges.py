@@ -6,8 +6,7 @@ import math
 import re
 from typing import TYPE_CHECKING, Final
 
-import numpy as np
-
+from flockmq.models.packing.output_ranges import why_unfit
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.engine.model_options import BOUND_MAX, BOUNDS_MAX, OutputRange
 from flockmq_agent.models.cases import describe_tensors
@@ -19,13 +18,18 @@ if TYPE_CHECKING:
     from flockmq_agent.engine.model_options import ModelOptions
 
 _FORM: Final = (
-    "OUTPUT=MIN:MAX, such as speed=-0.4:0.8, or command=-0.4:0.8,-2:2 with a range for each element"
+    "OUTPUT=MIN:MAX, such as speed=-0.4:0.8, or command=-0.4:0.8,-2:2 with a range for each element, "
+    "or none"
 )
 _MINUS: Final = re.compile("[-\N{MINUS SIGN}\N{EN DASH}]\\s*")
 
 
 def parse_ranges(texts: Sequence[str], *, is_detector: bool) -> list[tuple[str, Bounds]]:
-    """Return the output's name and the bounds in each value of --range. Raises ModelUnusable."""
+    """Return the output's name and the bounds in each value of --range; nothing for `none`. Raises ModelUnusable."""
+    if any(text.strip().lower() == "none" for text in texts):
+        if len(texts) > 1:
+            raise ModelUnusable("--range none contradicts the other ranges; remove it, or them")
+        return []
     if texts and is_detector:
         raise ModelUnusable("--range cannot clip a detector, which --format declares; remove one")
     ranges = []
@@ -82,37 +86,10 @@ def match_ranges(
             )
         if at in matched:
             raise ModelUnusable(f"--range lists the output {outputs[at].name} twice; remove one")
-        if problem := _type_problem(outputs[at], bounds) or _count_problem(outputs[at], bounds):
+        if problem := why_unfit(outputs[at], bounds):
             raise ModelUnusable(f"--range {name}: {problem}")
         matched[at] = bounds
     return tuple(OutputRange(at, bounds) for at, bounds in sorted(matched.items()))
-
-
-def _type_problem(output: TensorInfo, bounds: Bounds) -> str:
-    """Return why an output's type cannot hold the bounds; empty if it can."""
-    if output.is_text or output.dtype == "bool":
-        values = "text" if output.is_text else "true or false"
-        return f"this output is {values}, and only numbers can be clipped; remove its range"
-    if output.is_float:
-        return ""
-    is_integer = np.issubdtype(output.dtype, np.integer)
-    limits = np.iinfo(output.dtype) if is_integer else np.finfo(output.dtype)
-    low, high = int(limits.min), int(limits.max)
-    for bound in (bound for pair in bounds for bound in pair):
-        if is_integer and not bound.is_integer():
-            return f"this output is {output.dtype}, which cannot hold {bound:.15g}; write whole numbers"
-        if not low <= bound <= high:
-            return f"this output is {output.dtype}, which cannot hold {bound:.15g}; stay within {low} to {high}"
-    return ""
-
-
-def _count_problem(output: TensorInfo, bounds: Bounds) -> str:
-    """Return why the number of ranges does not suit an output's shape; empty if it does."""
-    length = output.shape[-1] if output.shape else 1
-    if len(bounds) in {1, length}:
-        return ""
-    each = f", or {length}, one for each element of its last dimension" if length > 1 else ""
-    return f"there are {len(bounds)} ranges, but the output has the shape {output.shape}; write one range{each}"
 
 
 def describe_bounds(output: TensorInfo) -> str:

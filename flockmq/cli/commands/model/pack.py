@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import math
 import shlex
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -21,7 +22,7 @@ from flockmq.cli.commands.model.model_options import (
 )
 from flockmq.cli.commands.model.output_ranges import match_ranges, parse_ranges
 from flockmq.cli.commands.model.package_names import find_package
-from flockmq.cli.commands.model.packing_options import DetectorOptions, ExampleOptions
+from flockmq.cli.commands.model.packing_options import DetectorOptions, ExampleOptions, FolderUse
 from flockmq.cli.output.progress import waiting
 from flockmq.cli.output.runtime_output import without_info_lines
 from flockmq.cli.output.text import print_line
@@ -69,12 +70,12 @@ def pack(
     *,
     softmax: bool = False,
     ranges: Sequence[str] = (),
-    is_temporary: bool = False,
+    folder: FolderUse | None = None,
 ) -> dict[str, Any]:
     """Create a package, and return a description of its contents.
 
     Optionally the package has deltas from earlier versions, stages from cuts, and labels learnt from examples.
-    The folder of a temporary package is not printed.
+    The package of a swarm's `folder` is temporary, so its path is not printed.
 
     Raises:
         ModelUnusable: A file is not a usable model or cannot be cut as requested, or a base belongs to another model.
@@ -108,13 +109,14 @@ def pack(
     with without_info_lines() as errors, waiting("testing the model", errors):
         models, compiled = split_compiled(models) if cuts else (models, [])
         if softmax:  # the sample and the cases must see the probabilities
-            logits, contents = pack_files(described._replace(cases=()), models)
-            logits, backend = _with_classes(logits, contents, detector)
-            position = softmax_position(logits.options, backend)
-            described = described._replace(options=replace(described.options, softmax=position))
+            described = _with_softmax(described, models, detector)
         if named_ranges:
             described = _with_ranges(described, models, named_ranges)
+        elif folder and not (ranges or detector.format):
+            described = _with_ranges_if_they_fit(described, models, folder.earlier_ranges)
         draft, contents = pack_files(described, models)
+        if not named_ranges and (ranges or draft.options.ranges):
+            draft = replace(draft, ranges_are="none" if ranges else "inherited")
         if detector.format:
             draft = describe_detector(draft, detector, models)
         elif draft.options.channels == "rgb":
@@ -140,23 +142,17 @@ def pack(
         replaced = _other_version(out, draft)
         pieces = parts.contents if parts else None
         write_package(out, draft, contents, deltas, pieces, labels.data if labels else None)
-    for variant in draft.variants:
-        content = variant.content
-        print_line(
-            f"{variant.kind}: {content.size_bytes:,} bytes, chunks: {content.count}, {trials[variant.kind]}"
-        )
-    for trial in tried:
-        print_line(str(trial))
+    _print_files(draft, trials, tried)
     if parts is not None:
         print_stages(parts)
     if labels is not None:
         labels.print_results()
     notes = [
-        *describe_model_options(draft, backend),
+        *describe_model_options(draft, backend, folder),
         *describe_random_outputs(draft.sample, backend.outputs),
     ]
     _print_tensors(draft, contents.get(Kind.ONNX, b""), notes)
-    if not is_temporary:
+    if folder is None:
         _print_created(draft, out)
     if replaced is not None:
         print_line(
@@ -164,6 +160,16 @@ def pack(
             "cannot upload its files any more; keep each version in a folder of its own"
         )
     return _described(draft, out) | {"labels": labels.described() if labels is not None else {}}
+
+
+def _with_softmax(
+    described: VersionDescription, models: Sequence[tuple[str, bytes]], options: DetectorOptions
+) -> VersionDescription:
+    """Return a version's description with a softmax on its scores. Raises ModelUnusable."""
+    logits, contents = pack_files(described._replace(cases=()), models)
+    logits, backend = _with_classes(logits, contents, options)
+    position = softmax_position(logits.options, backend)
+    return described._replace(options=replace(described.options, softmax=position))
 
 
 def _with_ranges(
@@ -179,6 +185,16 @@ def _with_ranges(
         # Clipping hides the quantisation steps, by which runtimes still differ.
         described = described._replace(tolerance=unclipped.sample.tolerance)
     return described._replace(options=replace(described.options, ranges=matched))
+
+
+def _with_ranges_if_they_fit(
+    described: VersionDescription, models: Sequence[tuple[str, bytes]], texts: Sequence[str]
+) -> VersionDescription:
+    """Return a description with a lower version's ranges. If the fleet runs that one, publishing refuses a misfit."""
+    with suppress(ModelUnusable):
+        if ranges := parse_ranges(texts, is_detector=False):
+            return _with_ranges(described, models, ranges)
+    return described
 
 
 def _load_reference(draft: Draft, contents: Mapping[Kind, bytes]) -> Backend:
@@ -233,6 +249,16 @@ def _described_files(variants: Iterable[Variant]) -> list[dict[str, Any]]:
         }
         for variant in variants
     ]
+
+
+def _print_files(draft: Draft, trials: Mapping[Kind, str], deltas: Iterable[object]) -> None:
+    for variant in draft.variants:
+        content = variant.content
+        print_line(
+            f"{variant.kind}: {content.size_bytes:,} bytes, chunks: {content.count}, {trials[variant.kind]}"
+        )
+    for delta in deltas:
+        print_line(str(delta))
 
 
 def _print_tensors(draft: Draft, onnx: bytes, notes: Iterable[str]) -> None:
@@ -346,7 +372,7 @@ def _verify_published(draft: Draft, target: Target) -> dict[str, Any]:
         manifest, signer = read_signed_manifest(payload, topic, target.identity)
     except (ManifestSignatureError, InvalidManifestError) as error:
         raise ModelUnusable(f"the version published on {topic} is invalid: {error}") from None
-    if not manifest.runs_like(draft):
+    if not manifest.as_stated().runs_like(draft.as_stated()):
         raise ModelUnusable(
             f"this package is not the published version, which is {manifest.version}"
         )

@@ -1,11 +1,11 @@
-"""The options of `flockmq model pack` for detectors, and for examples."""
+"""The options of `flockmq model pack` for detectors and for examples, and what a swarm's folder adds to them."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
     from pathlib import Path
 
     from flockmq_agent.models.manifest import Draft
@@ -23,6 +23,17 @@ class DetectorOptions(NamedTuple):
     """Tells whether a version is packed although its labels contradict its file, given the names that are right."""
     own_keys: tuple[str, ...] = ()
     """See `Draft.own_keys`."""
+
+
+class FolderUse(NamedTuple):
+    """What a swarm's folder says about the use of a version."""
+
+    fed_inputs: Collection[str]
+    """The keys of `inputs` in `[model]`."""
+    is_offloaded: bool
+    """Whether the rovers ask other devices, or serve them."""
+    earlier_ranges: tuple[str, ...]
+    """The `range` of the nearest lower version that has that key."""
 
 
 class ExampleOptions(NamedTuple):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq.cli.commands.model.output_ranges import describe_bounds
 from flockmq.cli.commands.model.package_names import find_package
 from flockmq.cli.commands.model.version_notes import notes_on
 from flockmq.cli.commands.model.wait import wait_for_verdict, wait_for_version
@@ -38,7 +39,6 @@ if TYPE_CHECKING:
     from flockmq.cli.connection.connect import Target
     from flockmq.models.publishing.signing import SignedVersion
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
-    from flockmq_agent.models.manifest import Draft
     from flockmq_agent.models.packages.package import Package
 
 
@@ -89,7 +89,7 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
         )
         return PublishResult(loaded.draft.name, fleet.site)
     draft = loaded.draft
-    signed = _sign(draft, fleet, target, settings)
+    signed = _sign(loaded, fleet, target, settings)
     for note in notes_on(draft, fleet, target.identity):
         print_line(note)
     uploaded_bytes = 0
@@ -109,7 +109,7 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
                 >= signed.manifest.counter
             ):
                 # Another operator has published during the upload.
-                signed = _sign(draft, fleet, target, settings)
+                signed = _sign(loaded, fleet, target, settings)
     awaits_all = settings.devices >= max(1, len(devices_with(fleet, "status")))
     try:
         published = asyncio.run(
@@ -123,6 +123,10 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
         print_line(
             f"this goes back to version {draft.version}, so no later version's inputs, classes or test cases apply"
         )
+    if signed.manifest.ranges_are == "inherited":
+        for output in signed.manifest.results:
+            if output.bounds:
+                print_line(f"{describe_bounds(output)}, as in an earlier version")
     if inherited := len(signed.manifest.cases) - len(draft.cases):
         print_line(
             f"this version must also pass {count_of(inherited, 'test case')} of earlier versions"
@@ -250,13 +254,14 @@ def _check_options(settings: PublishSettings) -> None:
 
 
 def _sign(
-    draft: Draft, fleet: FleetSnapshot, target: Target, settings: PublishSettings
+    package: Package, fleet: FleetSnapshot, target: Target, settings: PublishSettings
 ) -> SignedVersion:
     """Sign a version, and warn if there is no identity."""
-    signer = Signer(target.identity, fleet.of_all_sites)
+    draft, signer = package.draft, Signer(target.identity, fleet.of_all_sites)
     signer.check_after(model_topic(site=fleet.site, name=draft.name), settings.after)
     signed = sign_package(
         draft,
+        package,
         settings.rollout,
         fleet,
         signer,

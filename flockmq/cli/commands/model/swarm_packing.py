@@ -13,7 +13,7 @@ from flockmq.cli.commands.model.model_options import (
     parse_model_options,
 )
 from flockmq.cli.commands.model.pack import pack
-from flockmq.cli.commands.model.packing_options import DetectorOptions, ExampleOptions
+from flockmq.cli.commands.model.packing_options import DetectorOptions, ExampleOptions, FolderUse
 from flockmq.cli.output.runtime_output import without_info_lines
 from flockmq.cli.output.text import print_line
 from flockmq.models.packing.builder import VersionDescription, load, read_models
@@ -69,8 +69,10 @@ def pack_with(
     detector = DetectorOptions(
         options.format, _path(options.labels), options.size, tolerates, own_keys
     )
+    fed_inputs = models.input_keys if version.model == models.main else ()
+    folder = FolderUse(fed_inputs, models.uses_offloading, models.ranges_before(version))
     try:
-        _pack(version, options, detector, package)
+        _pack(version, options, detector, folder, package)
     except ModelUnusable as error:
         problem = as_keys(str(error))
         if options.format and re.search(r"\b(format|labels|size)\b", problem):
@@ -94,7 +96,13 @@ def _own_keys(models: FolderModels, version: Version) -> tuple[str, ...]:
     return tuple(key for key in CAMERA_KEYS if getattr(own, key) != getattr(bare, key))
 
 
-def _pack(version: Version, options: PackOptions, detector: DetectorOptions, package: Path) -> None:
+def _pack(
+    version: Version,
+    options: PackOptions,
+    detector: DetectorOptions,
+    folder: FolderUse,
+    package: Path,
+) -> None:
     rollout = RolloutPolicy(
         canary_share=options.canary_share,
         health_window_s=options.health_window,
@@ -112,7 +120,7 @@ def _pack(version: Version, options: PackOptions, detector: DetectorOptions, pac
     pack(
         version.files, description, package, options.base, options.cut, options.stage, detector,
         ExampleOptions(_path(options.examples), options.features),
-        options.length, softmax=options.softmax, ranges=options.range, is_temporary=True,
+        options.length, softmax=options.softmax, ranges=options.range, folder=folder,
     )  # fmt: skip
 
 

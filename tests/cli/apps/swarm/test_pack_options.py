@@ -49,9 +49,9 @@ def save_pilot(folder, model, options):
     (folder / "drive-1.toml").write_text(options)
 
 
-def packed(folder):
+def packed(folder, version="1"):
     models = SwarmFolder(folder).models()
-    pack_version(models, models.find("1"), folder.parent / "package")
+    pack_version(models, models.find(version), folder.parent / "package")
     return read_package(folder.parent / "package").draft
 
 
@@ -151,3 +151,25 @@ def test_file_sets_the_ranges_as_a_string_or_a_list(folder):
     (folder / "drive-1.toml").write_text(SCALING + 'range = "speed=0:1"')
     with pytest.raises(AgentError, match=r"^range speed: .* keys of drive-1\.toml"):
         packed(folder)
+
+
+@pytest.mark.parametrize(
+    ("second", "bounds"),
+    [
+        ("", ((0, 0.5),)),
+        ('range = "scores=0:1"', ((0, 1),)),
+        ('range = "none"', ()),
+        ("range = []", ()),
+    ],
+)
+def test_version_keeps_the_ranges_of_the_nearest_lower_one(folder, second, bounds):
+    save_pilot(folder, colour_means(LAST), f'{SCALING}range = "scores=0:0.5"')
+    for version, options in (2, second), (10, ""):
+        (folder / f"drive-{version}.tflite").write_bytes(colour_means(LAST))
+        (folder / f"drive-{version}.toml").write_text(SCALING + options)
+    assert packed(folder, "10").results[0].bounds == bounds
+
+
+def test_template_is_packed_without_needless_notes(folder, capsys):
+    packed(folder)
+    assert "note:" not in capsys.readouterr().out

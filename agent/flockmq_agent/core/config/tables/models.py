@@ -108,18 +108,19 @@ class ModelConfig(ConfigTable, frozen=True):
     @property
     def picture_inputs(self) -> dict[str, dict[str, Any]]:
         """The tables of those inputs, by name."""
-        return {name: table for name, table in self._inputs.items() if is_picture_table(table)}
+        return {name: table for name, table in self.inputs.items() if is_picture_table(table)}
 
     @property
     def searches(self) -> bool:
         """Whether one of the `inputs` has unsearched places."""
-        lists = [each if isinstance(each, list) else [each] for each in self._inputs.values()]
+        lists = [each if isinstance(each, list) else [each] for each in self.inputs.values()]
         return any(
             isinstance(one, dict) and "unsearched_s" in one for each in lists for one in each
         )
 
     @property
-    def _inputs(self) -> dict[str, Any]:
+    def inputs(self) -> dict[str, Any]:
+        """What feeds each input of the model; empty with features in Python."""
         is_built_in = self.features == SHORT_FORMS["model"]["inputs"]
         inputs = self.options.get("inputs") if is_built_in else None
         return inputs if isinstance(inputs, dict) else {}
