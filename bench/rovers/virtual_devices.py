@@ -151,8 +151,7 @@ class VirtualDevices:
 
 def _receive(node: BrokerNode, peer: str, radio: Radio, back: Radio, frame: bytes) -> None:
     """Give a node a frame, and the count of its link's lost packets."""
-    neighbours = node._mesh.neighbours  # noqa: SLF001 - it would ask the kernel
-    neighbours.count_losses(peer, radio.resent + back.resent, time.monotonic_ns())
+    node.links.link_losses(peer, radio.resent + back.resent)
     node.links.link_frame(peer, back, frame)
 
 

@@ -48,7 +48,7 @@ from flockmq_agent.sensors.obstacle_events import ObstacleTracker
 from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.liveness import heartbeat_seconds
-from flockmq_broker.api.node import DatagramClient, DatagramServer, Store
+from flockmq_broker.api.node import DatagramClient, DatagramServer, Store, UdpTransport
 from flockmq_broker.mesh.link.link_role import WIRED, WIRELESS
 from flockmq_broker.services.rpc.calls import RpcEndpoint
 
@@ -139,7 +139,7 @@ class StandIn:
         self.node.settings.set_medium(WIRELESS if is_robot(self._name) else WIRED)
         self.node.settings.set_fleet_size(self._hall.size)
         await self.node.start()
-        DatagramServer(self.node, self._calls, self.tls)
+        DatagramServer(self.node, self._calls, UdpTransport(self.node, self.tls))
 
     def announce(self) -> None:
         """Publish the status and the zone."""
@@ -157,7 +157,7 @@ class StandIn:
     async def add_interest(self, origin: str) -> None:
         """Fetch an origin's track reports as datagrams, until cancelled."""
         self.node.interests.add(origin, Topics.of(origin).report, FOR_EVER_NS)
-        await DatagramClient(self.node, self._calls, self.tls).run()
+        await DatagramClient(self.node, self._calls, UdpTransport(self.node, self.tls)).run()
 
     async def observe(self, began_ns: int, *, is_read: bool) -> None:
         """Scan and publish, until cancelled."""

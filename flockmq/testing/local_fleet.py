@@ -185,7 +185,13 @@ class LocalFleet(Startable):
             _warn_of_replaced_topology(name)
         if local.is_robot and self._sends_go and self._starter is None:
             self._add_starter()
-        await self._join(name, self._add(name, lambda: Device(local, sensor=sensor)))
+
+        def create() -> Device:
+            device = Device(local, sensor=sensor)
+            self._equip(device, loaded_config)
+            return device
+
+        await self._join(name, self._add(name, create))
         return self.device(name)
 
     def device(self, name: str) -> Device:
@@ -276,6 +282,9 @@ class LocalFleet(Startable):
         await until(has_agreed, "a fleet whose devices are linked and have the same messages")
         await until(self._has_caught_up, "a fleet whose devices have caught up")
         await asyncio.sleep(2 * LATENCY_S)
+
+    def _equip(self, device: Device, config: Config) -> None:
+        """Prepare a device before each start. `config` still has the keys that the fleet has dropped."""
 
     def _has_caught_up(self) -> bool:
         """Return whether no linked device says that it is catching up."""

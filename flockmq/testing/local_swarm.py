@@ -16,6 +16,8 @@ from flockmq.cli.apps.swarm.agents import AgentExitedError, AgentProcess, run_si
 from flockmq.cli.apps.swarm.folder import SwarmFolder, control_warning
 from flockmq.cli.apps.swarm.pretending import pretending
 from flockmq.cli.apps.swarm.shared_simulator import SCRIPT, SharedSimulator
+from flockmq.testing.conditions import check_conditions
+from flockmq.testing.datagrams import MemoryTransport
 from flockmq.testing.local_fleet import LocalFleet
 from flockmq.testing.lockstep import lockstep_threads
 from flockmq.testing.virtual_publishing import publish_in_process
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from flockmq.cli.apps.swarm.models import Version
     from flockmq.device import Device
     from flockmq.testing.virtual_agents import VirtualAgents
+    from flockmq_agent.core.config.device_config import Config
 
 __all__ = ["LocalSwarm"]
 
@@ -46,7 +49,7 @@ class LocalSwarm(LocalFleet):
     together with it, and its output is printed. An agent that crashes fails the test. The rovers have no model until
     `publish_model` is called. While the swarm runs, `FLOCKMQ_PRETEND` is 1 in the environment, so that motors are
     simulated and cameras play their videos. If the folder has a `shared_simulator.py`, it runs from the start to the
-    end, whichever rovers are killed or cut off.
+    end, whichever rovers are killed or cut off. As on boards, the rovers exchange poses and tracks as datagrams.
 
     With `asyncio.run`, the agents, the simulator and the models have processes of their own, as on boards. With
     `flockmq.testing.run`, they run in this process on virtual time, so a test is quick and repeatable.
@@ -55,15 +58,25 @@ class LocalSwarm(LocalFleet):
         folder: The folder, as `flockmq swarm new` creates it.
         devices: The number of rovers; by default those of the folder's Compose file, which also has their names.
         sends_go: As for `LocalFleet`.
+        delay_s: The time that a packet takes between two rovers, or the shortest and the longest time.
+        loss: The share of packets that are lost. Links send them again, as TCP does, but datagrams are gone.
 
     Raises:
-        ConfigError: A file of the folder is missing or broken, or the folder cannot run on virtual time.
+        ConfigError: An argument is invalid, a file of the folder is missing or broken, or the folder cannot run on
+            virtual time.
     """
 
     def __init__(
-        self, folder: str | Path, *, devices: int | None = None, sends_go: bool = True
+        self,
+        folder: str | Path,
+        *,
+        devices: int | None = None,
+        sends_go: bool = True,
+        delay_s: float | tuple[float, float] = 0,
+        loss: float = 0,
     ) -> None:
         require_linux("running a swarm on this machine")
+        self._conditions = check_conditions(delay_s, loss)
         self._swarm = SwarmFolder(folder)
         self._agent = self._swarm.agent()
         rovers = self._swarm.rovers(devices)
@@ -107,6 +120,7 @@ class LocalSwarm(LocalFleet):
             directory = self._environment.enter_context(temporary_folder())
             self._virtual = VirtualAgents(self._swarm.path, directory, loop.seed, _show)
         self._environment.enter_context(pretending)
+        self._network.impair(self._conditions)
         await super().start()
         if self._simulator.exists:
             simulating = start_task(self._run_simulator(), "the shared simulator")
@@ -201,6 +215,13 @@ class LocalSwarm(LocalFleet):
             )
         finally:
             receiving.cancel()
+
+    def _equip(self, device: Device, config: Config) -> None:
+        """Give a device the datagrams that its identity would give it on a board."""
+        is_padded = config.tls is not None and config.tls.steady_kbit_s is not None
+        device.node.datagrams.transport = MemoryTransport(
+            self._network, device.node, is_padded=is_padded
+        )
 
     async def _publish(self, version: Version, *, is_first: bool = False) -> None:
         running = [rover for rover in self.names if rover in self._network.nodes]

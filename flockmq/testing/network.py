@@ -3,14 +3,20 @@
 During a partition nothing arrives, not even the news that the other end has closed. If the partition ends before the
 nodes give up the link, everything that was sent arrives late. Data that a node sent before it died still arrives,
 unless there is a partition, and then the link closes.
+
+Each write is one packet. A lost one is sent again as soon as a later one is acknowledged, or else after a timeout that
+doubles, and later ones wait behind it. Acknowledgements are never lost, and bandwidth is unlimited.
 """
 
 from __future__ import annotations
 
 import asyncio
+import random
 from collections import deque
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from flockmq.testing.conditions import RESEND_S, Conditions
 from flockmq_broker.api.node import LINK_AHEAD_BYTES
 
 if TYPE_CHECKING:
@@ -21,7 +27,7 @@ if TYPE_CHECKING:
 __all__ = ["LATENCY_S", "Network"]
 
 LATENCY_S: Final = 0.001
-"""One-way latency, as in a wired network."""
+"""The least one-way latency, as in a wired network."""
 
 
 class Network:
@@ -33,6 +39,21 @@ class Network:
         """By device: the number of its network partition; a device that is not listed is in partition 0."""
         self._ends: dict[tuple[str, str], _End] = {}
         """By device and neighbour: the device's end of their last link."""
+        self._conditions = Conditions()
+        self._chance = random.Random(0)  # noqa: S311 - no secret
+
+    def impair(self, conditions: Conditions) -> None:
+        """Delay and lose packets from now on. On virtual time, the run's seed decides which."""
+        self._conditions = conditions
+        self._chance.seed()
+
+    def draw_delay_s(self) -> float:
+        """Return the time that a packet takes."""
+        return max(self._chance.uniform(*self._conditions.delay_s), LATENCY_S)
+
+    def draw_loss(self) -> bool:
+        """Return whether a packet is lost."""
+        return self._chance.random() < self._conditions.loss
 
     def reaches(self, one: str, other: str) -> bool:
         """Return whether two devices are in the same partition."""
@@ -63,6 +84,18 @@ class Network:
         return any(end is not None and end.is_open for end in ends)
 
 
+@dataclass(slots=True)
+class _Packet:
+    """One write to a link."""
+
+    frames: list[bytes] | None
+    """None marks that the sender has closed."""
+    resend: asyncio.TimerHandle | None = None
+    """The timeout of a packet that is lost, as long as the sender has not noticed."""
+    is_due: bool = False
+    """Whether it would have arrived without a partition."""
+
+
 class _End:
     """One end of a link: a `Pipe` of its node."""
 
@@ -73,10 +106,9 @@ class _End:
         self.is_open = True
         self._network, self._device, self._peer = network, device, peer
         self._links = network.nodes[device].links
-        self._sent: deque[list[bytes] | None] = deque()
-        """The frames in flight, in order; None marks that this end has closed."""
-        self._due = 0
-        """The number of items in `_sent` that would have arrived without a partition."""
+        self._sent: deque[_Packet] = deque()
+        """The packets that the far end has not read, in order."""
+        self._losses = 0
         self._blocked_bytes = 0
 
     @property
@@ -111,17 +143,17 @@ class _End:
     def die(self, *, is_silent: bool) -> None:
         """Hang up or, with `is_silent`, only fall silent. Frames that a partition is delaying are lost."""
         if not self._network.reaches(self._device, self._peer):
-            self._sent = deque(None if frames is None else [] for frames in self._sent)
+            for packet in self._sent:
+                packet.frames = packet.frames and []
         if is_silent:
             self.is_open = False
         self.hang_up()
 
     def pass_on(self) -> None:
         """Deliver the frames that are due to the far end, unless a partition separates the ends."""
-        far = self.far
-        while self._due and self._network.reaches(self._device, self._peer):
-            self._due -= 1
-            far.receive(self._sent.popleft())
+        far, sent = self.far, self._sent
+        while sent and sent[0].is_due and self._network.reaches(self._device, self._peer):
+            far.receive(sent.popleft().frames)
             if self._blocked_bytes:
                 self._blocked_bytes = 0
                 self._links.request_flush()
@@ -130,14 +162,35 @@ class _End:
         """Receive frames from the far end; None means that it has closed."""
         if frames is None:
             self.close()
+        if self.is_open and (losses := self._losses + self.far._losses):  # noqa: SLF001 - the same class
+            self._links.link_losses(self._peer, losses)
         for frame in frames or ():
             if self.is_open:
                 self._links.link_frame(self._peer, self, frame)
 
     def _put(self, frames: list[bytes] | None) -> None:
-        self._sent.append(frames)
-        asyncio.get_running_loop().call_later(LATENCY_S, self._on_due)
+        self._sent.append(packet := _Packet(frames))
+        self._transmit(packet)
 
-    def _on_due(self) -> None:
-        self._due += 1
+    def _transmit(self, packet: _Packet, timeout_s: float = RESEND_S) -> None:
+        loop, delay_s = asyncio.get_running_loop(), self._network.draw_delay_s()
+        if self._network.draw_loss():
+            self._losses += 1
+            packet.resend = loop.call_later(
+                2 * delay_s + timeout_s, self._transmit, packet, 2 * timeout_s
+            )
+        else:
+            packet.resend = None
+            loop.call_later(delay_s, self._on_due, packet)
+
+    def _on_due(self, packet: _Packet) -> None:
+        packet.is_due = True
+        for earlier in self._sent if self._losses else ():
+            if earlier is packet:
+                break
+            if earlier.resend is not None:
+                earlier.resend.cancel()
+                earlier.resend = None
+                acknowledged_s = self._network.draw_delay_s()
+                asyncio.get_running_loop().call_later(acknowledged_s, self._transmit, earlier)
         self.pass_on()

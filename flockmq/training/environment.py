@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import atexit
-import math
 import random
-from itertools import pairwise
-from numbers import Real
 from typing import TYPE_CHECKING, Any, Final
 
 from gymnasium.utils import EzPickle
@@ -14,10 +11,11 @@ from pettingzoo import ParallelEnv
 
 from flockmq.cli.apps.swarm.folder import SwarmFolder
 from flockmq.cli.apps.swarm.pretending import pretending
+from flockmq.testing.conditions import check_conditions, rises
 from flockmq.testing.virtual_agents import check_sensors
 from flockmq.training.episode import Episode
 from flockmq.training.folder_model import FolderModel, space_of
-from flockmq.training.radio import Conditions, Split
+from flockmq.training.radio import Split
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.short_forms import INPUTS_FACTORY
 from flockmq_broker.api.errors import NotStarted
@@ -86,9 +84,10 @@ class SwarmEnv(ParallelEnv[str, Any, Any], EzPickle):  # type: ignore[misc]  # m
         with pretending:
             self._configs = {name: self._folder.config(name) for name in self.possible_agents}
         _check(self._configs[self.possible_agents[0]])
-        if not (_rises(0, seconds) and seconds):
+        if not (rises(0, seconds) and seconds):
             raise ConfigError(f"seconds is {seconds!r}; pass a number above 0")
-        self._conditions = _conditions(delay_s, loss, splits, self.possible_agents)
+        self._conditions = check_conditions(delay_s, loss)
+        self._splits = _check_splits(splits, self.possible_agents)
         self._reward, self._is_done, self._seconds = reward, is_done, seconds
         self._model = self._find_model(version)
         self.observation_spaces = {
@@ -99,7 +98,7 @@ class SwarmEnv(ParallelEnv[str, Any, Any], EzPickle):  # type: ignore[misc]  # m
         self._episode: Episode | None = None
         EzPickle.__init__(
             self, self._folder.path, reward, is_done, seconds=seconds, devices=devices, version=self._model.name,
-            delay_s=delay_s, loss=loss, splits=self._conditions.splits,
+            delay_s=delay_s, loss=loss, splits=self._splits,
         )  # fmt: skip
 
     @property
@@ -146,7 +145,7 @@ class SwarmEnv(ParallelEnv[str, Any, Any], EzPickle):  # type: ignore[misc]  # m
         else:
             self._seeds.seed(seed := int(seed))
         self._episode = episode = Episode(
-            self._folder.path, self._configs, self._model.info, self._conditions, seed
+            self._folder.path, self._configs, self._model.info, self._conditions, self._splits, seed
         )
         atexit.register(episode.close)
         episode.start()
@@ -260,28 +259,16 @@ def _check(config: Config) -> None:
             )
 
 
-def _conditions(delay_s: Any, loss: Any, splits: Iterable[Any], rovers: list[str]) -> Conditions:
-    """Return the network's conditions. Raises `ConfigError`."""
-    delays = tuple(delay_s) if isinstance(delay_s, tuple | list) else (delay_s, delay_s)
-    if not (len(delays) == 2 and _rises(0, *delays) and delays[1] < math.inf):
-        raise ConfigError(f"delay_s is {delay_s!r}; pass seconds, such as 0.02 or (0.01, 0.1)")
-    if not (_rises(0, loss) and loss < 1):
-        raise ConfigError(f"loss is {loss!r}; pass a share from 0 to below 1, such as 0.1")
+def _check_splits(splits: Iterable[Any], rovers: list[str]) -> tuple[Split, ...]:
+    """Return the splits that a user has passed. Raises `ConfigError`."""
     checked = []
     for split in splits:
         is_triple = isinstance(split, tuple | list) and len(split) == 3
-        if not (is_triple and _rises(0, *split[:2]) and isinstance(split[2], _NAME_LISTS)):
+        if not (is_triple and rises(0, *split[:2]) and isinstance(split[2], _NAME_LISTS)):
             raise ConfigError(f"splits has {split!r}; {_SPLIT_FORM}")
         if unknown := [name for name in split[2] if name not in rovers]:
             raise ConfigError(
                 f"splits names {unknown[0]!r}, but the rovers are {', '.join(rovers)}"
             )
         checked.append(Split(split[0], split[1], frozenset(split[2])))
-    return Conditions((delays[0], delays[1]), loss, tuple(checked))
-
-
-def _rises(*values: Any) -> bool:
-    """Return whether the values are numbers, of which none is below the one before."""
-    return all(isinstance(value, Real) for value in values) and all(
-        one <= other for one, other in pairwise(values)
-    )
+    return tuple(checked)

@@ -31,8 +31,9 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator, Mapping
     from pathlib import Path
 
+    from flockmq.testing.conditions import Conditions
     from flockmq.training.policy_part import Run
-    from flockmq.training.radio import Conditions
+    from flockmq.training.radio import Split
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.interfaces.backend import Array
     from flockmq_agent.engine.results import ModelInfo
@@ -58,6 +59,7 @@ class Episode:
         configs: The settings of each rover.
         model: Has the inputs and outputs of their model.
         conditions: Those of the network.
+        splits: The network's splits.
         seed: Decides all random choices.
 
     Attributes:
@@ -71,10 +73,11 @@ class Episode:
         configs: Mapping[str, Config],
         model: ModelInfo,
         conditions: Conditions,
+        splits: tuple[Split, ...],
         seed: int,
     ) -> None:
         self._folder, self._configs, self._model = folder, configs, model
-        self._conditions, self._seed = conditions, Seed(seed)
+        self._conditions, self._splits, self._seed = conditions, splits, Seed(seed)
         self._loop, self._began_s = VirtualLoop(seed), 0.0
         self._resources, self._pid = ExitStack(), os.getpid()
         self._generators = (
@@ -171,7 +174,7 @@ class Episode:
                 )
             await self._advance({})
         self._began_s = self._loop.time()
-        self._radio.schedule_splits()
+        self._radio.schedule_splits(self._splits)
 
     async def _advance(self, outputs: Mapping[str, Mapping[str, Array]]) -> None:
         runs, self.runs = self.runs, {}

@@ -11,8 +11,9 @@ import math
 import time
 from functools import partial
 from itertools import permutations
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from flockmq.testing.conditions import RESEND_S
 from flockmq.testing.network import LATENCY_S
 from flockmq_broker.api.node import LINK_TIMEOUT_MS
 from flockmq_broker.api.topics import delivery_policy
@@ -21,10 +22,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Iterable, Mapping, Sequence
 
+    from flockmq.testing.conditions import Conditions
     from flockmq_broker.api.topics import Delivered
-
-RESEND_S: Final = 0.2
-"""By how much each loss delays a reliable message: the shortest retransmission timeout of Linux's TCP."""
 
 
 class Split(NamedTuple):
@@ -33,14 +32,6 @@ class Split(NamedTuple):
     from_s: float
     until_s: float
     rovers: frozenset[str]
-
-
-class Conditions(NamedTuple):
-    """How bad the network is. `SwarmEnv` describes the fields."""
-
-    delay_s: tuple[float, float]
-    loss: float
-    splits: tuple[Split, ...]
 
 
 class Receiver(Protocol):
@@ -68,7 +59,6 @@ class Radio:
         conditions: Conditions,
         chance: random.Random,
     ) -> None:
-        self._conditions = conditions
         self._links = {
             (one, other): _Link(one, receivers[other], conditions, chance)
             for one, other in permutations(receivers, 2)
@@ -79,10 +69,10 @@ class Radio:
         for link in self._links.values():
             link.note_state(is_up=True)
 
-    def schedule_splits(self) -> None:
+    def schedule_splits(self, splits: Iterable[Split]) -> None:
         """Begin the splits' clock now."""
         loop = asyncio.get_running_loop()
-        for from_s, until_s, rovers in self._conditions.splits:
+        for from_s, until_s, rovers in splits:
             for (one, other), link in self._links.items():
                 if (one in rovers) != (other in rovers):
                     loop.call_later(from_s, link.cut)
@@ -136,7 +126,7 @@ class _Link:
                 self._held.pop(message.topic, None)
                 self._held[message.topic] = message
             return
-        chance, (least_s, most_s), loss = self._chance, *self._conditions[:2]
+        chance, (least_s, most_s), loss = self._chance, *self._conditions
         at_s = self._loop.time() + max(chance.uniform(least_s, most_s), LATENCY_S)
         resend_s = 0.0
         while chance.random() < loss:

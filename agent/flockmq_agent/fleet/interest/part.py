@@ -23,10 +23,10 @@ RENEW_S: Final = 1.0
 
 
 class InterestPart(Part):
-    """The interests and datagrams of a device. Without an identity, it only waits until the site has a floor."""
+    """The interests and datagrams of a device. Without a transport, it only waits until the site has a floor."""
 
     def __init__(self, context: PartContext) -> None:
-        self._context, self._tls = context, context.tls
+        self._context = context
         self._interest: FloorInterest | None = None
         self._has_floor = asyncio.Event()
         self._client: DatagramClient | None = None
@@ -39,11 +39,16 @@ class InterestPart(Part):
         return "/tracks/" in topic if self._interest is None else self._interest.reads(topic)
 
     async def start(self) -> None:
-        if self._tls is not None:
-            from flockmq_broker.api.node import DatagramClient, DatagramServer  # noqa: PLC0415 - only devices with an identity need them
+        node, calls, tls = self._context.node, self._context.calls, self._context.tls
+        if tls is not None:
+            from flockmq_broker.api.node import UdpTransport  # noqa: PLC0415 - only devices with an identity need it
 
-            self._client = DatagramClient(self._context.node, self._context.calls, self._tls)
-            self._server = DatagramServer(self._context.node, self._context.calls, self._tls)
+            node.datagrams.transport = UdpTransport(node, tls)
+        if (transport := node.datagrams.transport) is not None:
+            from flockmq_broker.api.node import DatagramClient, DatagramServer  # noqa: PLC0415 - as above
+
+            self._client = DatagramClient(node, calls, transport)
+            self._server = DatagramServer(node, calls, transport)
 
     def runs(self) -> PartTasks:
         return {"wishes": self._keep_interests_current} | (
@@ -82,7 +87,7 @@ class InterestPart(Part):
             self._interest.on_report(message.topic, message.origin)
 
     async def _keep_interests_current(self) -> None:
-        if self._tls is None:
+        if self._client is None:
             await self._has_floor.wait()
         from flockmq_agent.fleet.interest.floor_interest import FloorInterest  # noqa: PLC0415 - most sites have no floor
 

@@ -23,15 +23,12 @@ from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.base.runtime.time_limits import wait_for_event
 from flockmq_broker.mesh.delivery.datagram_receiver import POLL_MS
-from flockmq_broker.services.datagrams.keys import fetch_keys
 from flockmq_broker.services.datagrams.server import SERVICE, DatagramOffer
-from flockmq_broker.services.datagrams.sockets import DatagramSocket
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.link.datagram_channel import Address, Datagram
+    from flockmq_broker.node.datagrams import Credential, DatagramTransport, Endpoint
     from flockmq_broker.node.node import BrokerNode
-    from flockmq_broker.security.identity.member import Certificate
-    from flockmq_broker.security.trust import TlsAt, Trust
     from flockmq_broker.services.rpc.calls import RpcEndpoint
 
 CHECK_S: Final = 1.0
@@ -49,10 +46,12 @@ ASK_S: Final = 3.0
 class _Feed:
     """The channel to one origin. It has a socket of its own, whose buffer no absent origin can fill."""
 
-    def __init__(self, origin: str, node: BrokerNode, calls: RpcEndpoint, trust: Trust) -> None:
-        self._origin, self._node, self._calls, self._trust = origin, node, calls, trust
-        self._socket: DatagramSocket | None = None
-        self._certificate: Certificate | None = None
+    def __init__(
+        self, origin: str, node: BrokerNode, calls: RpcEndpoint, transport: DatagramTransport
+    ) -> None:
+        self._origin, self._node, self._calls, self._transport = origin, node, calls, transport
+        self._socket: Endpoint | None = None
+        self._credential: Credential | None = None
         self.why_not = "it has not answered yet"
         self.task = start_task(self._run(), f"{node.device} datagrams of {origin}")
 
@@ -81,14 +80,14 @@ class _Feed:
             datagrams.deliver()
 
     def _is_allowed(self) -> bool:
-        is_valid = self._certificate and not self._trust.is_revoked(self._certificate.serial)
+        is_valid = self._credential and not self._credential.is_revoked()
         return bool(is_valid) and self._origin not in self._node.fault_switch.silenced
 
     async def _run(self) -> None:
         pause_s, retry_s = CHECK_S, 0.0
         try:
             while True:
-                if self._certificate and not self._trust.standing(self._certificate).is_accepted:
+                if self._credential and not self._credential.is_accepted():
                     self._close()
                 if self.works():
                     pause_s, retry_s, self.why_not = CHECK_S, 0.0, "its datagrams have stopped"
@@ -127,31 +126,30 @@ class _Feed:
         return why_not
 
     async def _open(self, host: str, port: int) -> None:
-        channel, certificate = await fetch_keys(self._trust, self._origin, host, port)
+        channel, credential = await self._transport.fetch_keys(self._origin, host, port)
         self._close()
-        self._socket = DatagramSocket("::" if ":" in channel.address[0] else "", 0, self._receive)
-        self._certificate = certificate
+        self._socket = self._transport.open(channel, self._receive)
+        self._credential = credential
         self._node.datagrams.receiver.add(channel)
 
     def _close(self) -> None:
         self._node.datagrams.receiver.remove(self._origin)
         if self._socket is not None:
             self._socket.close()
-        self._socket = self._certificate = None
+        self._socket = self._credential = None
 
 
 class DatagramClient:
     """The receiver's side of datagrams."""
 
-    def __init__(self, node: BrokerNode, calls: RpcEndpoint, tls: TlsAt) -> None:
-        self._node, self._calls, self._trust = node, calls, tls.trust
-        self._is_padded = tls.steady_kbit_s is not None
+    def __init__(self, node: BrokerNode, calls: RpcEndpoint, transport: DatagramTransport) -> None:
+        self._node, self._calls, self._transport = node, calls, transport
         self._feeds: dict[str, _Feed] = {}
         self._has_no_steps = asyncio.Event()
 
     def states(self) -> dict[str, str]:
         """Return, for each wanted origin, why no datagrams come from it; empty if they do."""
-        if self._is_padded:
+        if self._transport.is_padded:
             return dict.fromkeys(self._node.interests.origins(), "this device's links are padded")
         return {name: "" if feed.works() else feed.why_not for name, feed in self._feeds.items()}
 
@@ -160,7 +158,7 @@ class DatagramClient:
         node = self._node
         node.steps.watchers.append(self._follow_steps)
         try:
-            while not self._is_padded:
+            while not self._transport.is_padded:
                 await self._follow(node.interests.origins())
                 self._send_interests()
                 for origin, feed in self._feeds.items():
@@ -193,7 +191,7 @@ class DatagramClient:
         feeds = self._feeds
         for origin in origins:
             if origin not in feeds:
-                feeds[origin] = _Feed(origin, self._node, self._calls, self._trust)
+                feeds[origin] = _Feed(origin, self._node, self._calls, self._transport)
         if ended := [feeds.pop(origin).task for origin in feeds.keys() - origins]:
             for task in ended:
                 task.cancel()
