@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from flockmq.features.floor_tracker.own_track import DETECTION_OFF_M
 from flockmq_agent.contract.payloads.floor import TrackReport
 from flockmq_agent.world.floor.cautious import detected_place, shift_change_m
-from flockmq_agent.world.floor.geometry import sides_of
+from flockmq_agent.world.floor.geometry import signed_area_m2
 from flockmq_broker.api.topics import TTL_MS_MAX
 
 if TYPE_CHECKING:
@@ -151,7 +151,7 @@ def _is_other_coverage(sent: Coverage | None, covers: Coverage | None) -> bool:
 
 
 def _area_m2(polygon: Polygon) -> float:
-    return abs(sum(x1 * y2 - x2 * y1 for (x1, y1), (x2, y2) in sides_of(polygon))) / 2
+    return abs(signed_area_m2(polygon))
 
 
 def _has_changed(sent: Sequence[Track], tracks: Sequence[Track], elapsed_s: float) -> bool:

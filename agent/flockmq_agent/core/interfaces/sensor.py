@@ -125,7 +125,7 @@ class FloorScan(NamedTuple):
     pose: tuple[float, float, float] | None = None
     """The sensor's x, y and heading in radians during the scan; default: from `[floor]`."""
     covers: tuple[tuple[float, float], ...] | None = None
-    """The polygon in which the scan would have found an object; default: from `[floor]`."""
+    """The polygon in which the scan would have found an object. The observer's keys in `[floor]` limit it further."""
     blind: tuple[tuple[tuple[float, float], ...], ...] = ()
     """Polygons within `covers` that the scan could not see."""
     kinds: tuple[str, ...] = ()

@@ -19,7 +19,9 @@ from flockmq_agent.contract.payloads.floor import (
 from flockmq_agent.contract.position_keys import PlacementError
 from flockmq_agent.core.config.tables.floor import position_problem, wrapped
 from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorPlace
+from flockmq_agent.world.floor.clipping import clipped
 from flockmq_agent.world.floor.geometry import depth_in, from_pose
+from flockmq_agent.world.floor.visibility import sector_outline
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -187,46 +189,80 @@ def coverage_of(
 ) -> Coverage | None:
     """Return what an observer covers in a scan; None if that is unknown.
 
-    The settings' outline outranks the scan's. If the pose is known, walls and shelves end the view within either.
+    That is the ground which all of its statements allow: the scan's `covers`, and its own `covers`, `range_m`,
+    `view_deg` and blind spots. If the pose is known, walls and shelves end the view as well. Commands, zones, grids,
+    targets and the search all read this result.
 
     Raises:
-        PlacementError: The sensor's polygons are not on the floor, there are too many, it stands in a solid, or the
-            hall awaits confirmation.
+        PlacementError: The sensor's polygons are not on the floor, there are too many, they have no ground in common,
+            it stands in a solid, a needed pose is unknown, or the hall awaits confirmation.
     """
-    outline: Polygon | None = config.covers
-    is_nominal = False
-    if config.range_m is not None and pose is not None:
-        outline, is_nominal = occluders.visible(pose, config.range_m, config.view_deg), True
-        if outline is None:
-            raise PlacementError(_NO_VIEW)
-    small_kinds: tuple[str, ...] = ()
-    small: Polygon | None = None
-    if outline is None and scan.covers:
-        check_polygon("covers", outline := scan.covers, extent_m)
-        if (small_kinds := scan.small_kinds) and scan.small_covers:
-            check_polygon("small_covers", scan.small_covers, extent_m)
-            small = _rounded(scan.small_covers)
-    if outline is None:
+    scan, is_ended = _checked(scan, extent_m), occluders.hall.is_open
+    if scan.covers is not None or config.covers is not None:
+        scan = _within_config(scan, config, pose)
+    elif config.range_m is not None and pose is not None:
+        sector = occluders.visible(pose, config.range_m, config.view_deg)
+        scan, is_ended = scan._replace(covers=sector), is_ended or not occluders.height_m
+    else:
         return None
+    if scan.covers is None:
+        raise PlacementError(_NO_VIEW)
     if not occluders.hall.is_confirmed:
         raise PlacementError(
             "a revoked operator has saved the floor plan; run `flockmq setting confirm`"
         )
-    for spot in scan.blind:
-        check_polygon("blind", spot, extent_m)
-    outline, blind = _rounded(outline), tuple(map(_rounded, (*config.blind, *scan.blind)))
+    outline, blind = _rounded(scan.covers), tuple(map(_rounded, (*config.blind, *scan.blind)))
     spots, points = BLIND_SPOTS_MAX - len(blind), BLIND_POINTS_MAX - sum(map(len, blind))
     if spots < 0 or points < 0:
         raise PlacementError(
             f"it has too many blind spots or masks; give at most {BLIND_SPOTS_MAX}, "
             f"with {BLIND_POINTS_MAX} points in all"
         )
-    is_ended = occluders.hall.is_open or (is_nominal and not occluders.height_m)
     if pose is not None and not is_ended:
         if (shadows := occluders.shadows(pose, outline, spots, points)) is None:
             raise PlacementError(_NO_VIEW if spots else _NO_ROOM)
         blind += tuple(map(_rounded, shadows))
-    return Coverage(outline, blind, scan.kinds, is_nominal, small_kinds, small)
+    small = _rounded(scan.small_covers) if scan.small_covers else None
+    return Coverage(outline, blind, scan.kinds, config.range_m is not None, scan.small_kinds, small)
+
+
+def limited_to(scan: FloorScan, limit: Polygon) -> FloorScan:
+    """Return a scan that covers no ground outside of a polygon. Raises PlacementError if that leaves none."""
+    if scan.covers is None:
+        return scan._replace(covers=limit)
+    covers, pockets = clipped(scan.covers, limit)
+    if not covers:
+        raise PlacementError(
+            "its `covers` and its range or view have no ground in common; check the frame and the units of `covers`"
+        )
+    small = scan.small_covers and clipped(scan.small_covers, limit)[0]
+    return scan._replace(covers=covers, small_covers=small, blind=(*scan.blind, *pockets))
+
+
+def _within_config(scan: FloorScan, config: ObserverConfig, pose: Pose | None) -> FloorScan:
+    """Limit a scan to its observer's polygon, range and view. The scan or the observer must have a polygon."""
+    if config.covers is not None:
+        scan = limited_to(scan, config.covers)
+    if config.range_m is None and config.view_deg == 360:
+        return scan
+    if pose is None:
+        raise PlacementError("its range or view needs the observer's pose; set pose in [floor]")
+    beyond_m = 2 * max(math.dist(pose[:2], point) for point in scan.covers or ()) + 1
+    return limited_to(scan, sector_outline(pose, config.range_m or beyond_m, config.view_deg))
+
+
+def _checked(scan: FloorScan, extent_m: float) -> FloorScan:
+    """Return a scan whose outlines are tuples of floats, whatever a user's sensor gave. Raises PlacementError."""
+    for spot in scan.blind:
+        check_polygon("blind", spot, extent_m)
+    covers = small = None
+    if scan.covers is not None:
+        check_polygon("covers", scan.covers, extent_m)
+        covers = _rounded(scan.covers)
+        if scan.small_kinds and scan.small_covers:
+            check_polygon("small_covers", scan.small_covers, extent_m)
+            small = _rounded(scan.small_covers)
+    return scan._replace(covers=covers, small_covers=small)
 
 
 def check_polygon(name: str, points: Polygon, extent_m: float) -> None:

@@ -117,6 +117,11 @@ def sides_of(points: Sequence[Point]) -> list[tuple[Point, Point]]:
     return list(zip(points, (*points[1:], points[0]), strict=True))
 
 
+def signed_area_m2(points: Sequence[Point]) -> float:
+    """Return the area of a polygon; negative if it runs clockwise."""
+    return sum(cross_product(points[0], a, b) for a, b in pairwise(points)) / 2
+
+
 def cross_product(a: Point, b: Point, c: Point) -> float:
     """Return the cross product: its sign tells on which side of the line from `a` to `b` the point `c` is."""
     return (b[0] - a[0]) * (c[1] - a[1]) - (b[1] - a[1]) * (c[0] - a[0])

@@ -171,6 +171,12 @@ class Occluders:
         return None
 
 
+def sector_outline(pose: Pose, range_m: float, view_deg: float) -> Polygon:
+    """Return the polygon of a sector in which nothing blocks the view."""
+    corners = _corners(_arc(range_m, view_deg), has_apex=view_deg < 360)
+    return tuple([from_pose(pose, *corner) for corner in corners])
+
+
 class _Sight(NamedTuple):
     eye: Pose
     range_m: float

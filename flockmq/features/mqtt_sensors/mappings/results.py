@@ -16,7 +16,7 @@ from flockmq_agent.sensors.floor.ambiguous_keys import (
     items_of,
     spelt_frame,
 )
-from flockmq_agent.sensors.floor.placement import mounted
+from flockmq_agent.sensors.floor.placement import limited_to, mounted
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.scan_faults import ScanFaults
 from flockmq_agent.sensors.floor.sightings import kind_of
@@ -148,7 +148,7 @@ class ResultReader:
 
     def _view_of(self, scan: FloorScan) -> FloorScan:
         if self._boxes:
-            return self.view._replace(covers=scan.covers or self.view.covers)
+            return limited_to(self.view, scan.covers) if scan.covers else self.view
         if not (self._frames and (scan.frame or scan.pose or scan.covers)):
             return scan
         origin = self._origin(scan.frame)

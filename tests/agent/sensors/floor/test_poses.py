@@ -100,7 +100,6 @@ def test_non_finite_number_refuses_a_pose_only_if_it_is_needed(more, problem):
         ({"zones": {"press": [[0, 0], [1, 1], [1, 0], [0, 1]]}}, "crosses itself"),
         ({"zones": {"press": [[0, 0], [1, 1], [2, 2]]}}, "on one straight line"),
         ({"observers": {"lidar": {"mount": [0, 0, 180]}}}, "mount in .* not degrees"),
-        ({"observers": {"lidar": {"covers": box(0, 0, 1, 1), "range_m": 3}}}, "remove one"),
         ({"observers": {"lidar": {"blind": [[[0, 0]]]}}}, "blind in .* too few points"),
         ({"observers": {"Front Lidar": {}}}, "the name must be that of a sensor"),
     ],

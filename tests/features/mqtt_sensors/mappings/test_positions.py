@@ -401,6 +401,12 @@ async def test_camera_stays_in_place_on_the_device_of_a_vehicle():
         assert places(robot) == [("person", pytest.approx(5, abs=0.3), 2)]
 
 
+async def test_result_can_narrow_the_view_of_its_camera_but_not_widen_it():
+    strip = [[4, -500], [6, -500], [6, 500], [4, 500]]
+    covers = give(mapped(CAMERA), {"objects": [], "covers": strip}).floor.covers
+    assert all(3.99 < x < 6.01 and abs(y) < 100 for x, y in covers)
+
+
 async def test_retained_message_that_matches_two_filters_is_no_stream():
     sensor = mapped(BY_ID | {"topics": ["in", "+"]})
     for number in (0, 1):

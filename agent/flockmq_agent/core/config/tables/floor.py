@@ -43,6 +43,8 @@ SOLIDS_MAX: Final = 10_000
 class ObserverConfig(ConfigTable, frozen=True):
     """`[floor.observers.NAME]`: one sensor, or one program that publishes scans.
 
+    An observer covers only the ground that `range_m`, `view_deg`, `covers` and its scan's own `covers` all allow.
+
     Walls and shelves block the view of an observer that has a pose or a `mount`. Give neither to one that sees through
     them, as UWB does. An observer covers nothing if it is over 0.3 m inside a solid or outside of the walls, or with a
     height over 1 m.
@@ -53,11 +55,11 @@ class ObserverConfig(ConfigTable, frozen=True):
     range_m: Annotated[float, Meta(gt=0, le=10_000)] | None = None
     """How far the observer detects objects. With `view_deg` it gives the area that the observer covers."""
     view_deg: Annotated[float, Meta(gt=0, le=360)] = 360.0
-    """The horizontal angle of view, centred on the observer's heading."""
+    """The horizontal angle of view, centred on the observer's heading. Like `range_m`, it needs a pose."""
     height_m: Annotated[float, Meta(gt=0, le=100)] | None = None
     """How high above the ground the observer is. It sees over lower shelves. A calibrated camera knows its height."""
     covers: Points | None = None
-    """The polygon on the map that a fixed observer covers, in place of `range_m`."""
+    """The polygon on the map that a fixed observer covers."""
     blind: Annotated[tuple[Points, ...], Meta(max_length=BLIND_SPOTS_MAX)] = ()
     """Polygons on the map that the observer cannot see, in addition to the areas behind the floor plan's shelves."""
     kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
@@ -231,8 +233,6 @@ def _observer_problems(name: str, observer: ObserverConfig, extent_m: float) -> 
         yield _at(f"mount in {where}", _pose_problem(observer.mount, extent_m))
     if observer.covers is not None:
         yield _at(f"covers in {where}", polygon_problem(observer.covers, extent_m))
-        if observer.range_m is not None:
-            yield f"{where} has both `covers` and `range_m`; remove one"
     for points in observer.blind:
         yield _at(f"blind in {where}", polygon_problem(points, extent_m))
     renamed: dict[str, str] = {}
