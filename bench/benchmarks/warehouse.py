@@ -9,6 +9,7 @@ appends the bytecodes a second of each function to a file.
 | `shelves-N` | a robot with the recommended file of `docs/guide/robot.toml`, between shelves |
 | `uplink-N`, `udp-N` | the robot's commands when its busiest link dies, or its datagrams are blocked |
 | `disk` | what a lone device writes with one new person a second |
+| `scan-model`, `scan-curve` | the bytecodes between a scan and its command, on a camera, a relay and a robot |
 
 Among more than ten observers, the others are stand-ins, unless the row's name ends in `-whole`. Stand-ins are real
 nodes with an imitated agent, of which only the device's neighbours get the hall's traffic. The robot with a model also
@@ -31,7 +32,17 @@ if TYPE_CHECKING:
 
 __all__ = ["run"]
 
-ROWS: Final = ("robot-5", "robot-100", "camera-100", "shelves-25", "uplink-10", "udp-10", "disk")
+ROWS: Final = (
+    "robot-5",
+    "robot-100",
+    "camera-100",
+    "shelves-25",
+    "uplink-10",
+    "udp-10",
+    "disk",
+    "scan-model",
+    "scan-curve",
+)
 QUICK_ROWS: Final = ("robot-11",)
 RATIOS: Final = {
     "packets_in_100_s": ("robot-100", "packets_in_s"),
@@ -40,6 +51,10 @@ RATIOS: Final = {
     "disk_gb_day": ("disk", "disk_gb_day"),
     "uplink_gap_ms": ("uplink-10", "gap_ms"),
     "udp_gap_ms": ("udp-10", "gap_ms"),
+    "camera_bytecodes": ("scan-model", "camera_bytecodes"),
+    "relay_bytecodes": ("scan-model", "relay_bytecodes"),
+    "model_bytecodes": ("scan-model", "robot_bytecodes"),
+    "curve_bytecodes": ("scan-curve", "robot_bytecodes"),
 }
 """By figure that has a target: its row, and its name there."""
 

@@ -50,6 +50,11 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "disk_gb_day": RatioTarget("GB a day written with one new person a second", 0.5),
         "uplink_gap_ms": RatioTarget("longest gap in deciding reports when the uplink dies", 500),
         "udp_gap_ms": RatioTarget("the same when UDP is suddenly blocked", 500),
+        # Before you raise one of these, try to do the new work after the report or the command has been written.
+        "camera_bytecodes": RatioTarget("bytecodes from a camera's scan to its report", 46_500),
+        "relay_bytecodes": RatioTarget("bytecodes for relaying that report", 9_000),
+        "model_bytecodes": RatioTarget("bytecodes from that report to a model's command", 27_200),
+        "curve_bytecodes": RatioTarget("bytecodes from that report to a curve's command", 34_000),
     },
     "board": {
         "p50_100_vs_5": RatioTarget("report to command: median among 100 over that among 5", 2),

@@ -25,6 +25,7 @@ from bench.warehouse.fleet import Fleet
 from bench.warehouse.hall import CAMERA, FRAME, PROBE, ROBOT, Hall
 from bench.warehouse.motor import Motor
 from bench.warehouse.rows import Row
+from bench.warehouse.scan_path import count_path
 from flockmq_broker.mqtt.properties import encode_variable
 
 WARM_S: Final = 8
@@ -129,6 +130,8 @@ def main(
 ) -> dict[str, float]:
     """Return the figures of a row, and append its bytecodes by function to `out`."""
     loop, row = HallLoop(timed=timed), Row.parse(name)
+    if row.kind.startswith("scan-"):
+        return {**count_path(folder, has_model=row.kind == "scan-model")}
     parent = IN_MEMORY if os.access(IN_MEMORY, os.W_OK) else folder
     with (
         loop.installed(),

@@ -31,13 +31,13 @@ class Row(NamedTuple):
     @classmethod
     def parse(cls, name: str) -> Row:
         """Return the row of a name. Raises BenchFailed."""
-        if name == "disk":
+        if name in {"disk", "scan-model", "scan-curve"}:
             return cls(name, 1, is_whole=True)
         found = re.fullmatch(r"(robot|camera|shelves|uplink|udp)-(\d+)(-whole)?", name)
         if not found or int(found[2]) not in SIZES:
             raise BenchFailed(
-                f"there is no row {name}; name disk, or robot, camera, shelves, uplink or udp with "
-                f"{SIZES[0]} to {SIZES[-1]} observers, such as robot-100 or robot-25-whole"
+                f"there is no row {name}; name disk, scan-model, scan-curve, or robot, camera, shelves, uplink or "
+                f"udp with {SIZES[0]} to {SIZES[-1]} observers, such as robot-100 or robot-25-whole"
             )
         return cls(found[1], int(found[2]), bool(found[3]) or int(found[2]) <= WHOLE_MAX)
 

@@ -77,3 +77,10 @@ async def test_board_times_a_robot_among_whole_devices():
     result = await board.run(quick=True)
     assert result.systems["robot-5"]["cpu_percent"] > 0
     assert "observers_carried" in result.ratios
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("row", ["scan-model", "scan-curve"])
+async def test_each_scan_passes_a_relay_and_causes_one_command(row):
+    result = await warehouse.run(only=[row])
+    assert all(result.systems[row][f"{role}_bytecodes"] for role in ("camera", "relay", "robot"))

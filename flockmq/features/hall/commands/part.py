@@ -7,7 +7,7 @@ Each command that leaves the device also has a will, which the neighbours publis
 A command may use a result only if the scans behind the model's inputs are fresh enough. This part checks that while the
 worker is still computing, so the command is sent as soon as the result arrives, and needs no correction. Only the
 published result needs the exact age of the inputs, so that is computed after the command is sent.
-tests/features/hall/commands/test_scan_path.py limits the bytecodes between a scan and its command.
+bench/warehouse/scan_path.py counts the bytecodes between a scan and its command.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods

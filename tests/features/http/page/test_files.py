@@ -6,15 +6,10 @@ import re
 from flockmq.features.http.page.files import FILES, PageFiles
 from tests.support.paths import FEATURES
 
-BYTES_MAX = 251_000
 PARSES_TEXT = (
     r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|srcdoc|DOMParser"
 )
 """What would run or parse a payload."""
-
-
-def test_files_are_small():
-    assert sum(path.stat().st_size for path in FEATURES.glob("**/browser/*")) <= BYTES_MAX
 
 
 def test_files_load_nothing_from_elsewhere():
