@@ -15,6 +15,14 @@ PARALLEL := -n $(shell expr 2 \* $(CPUS) + 1) --dist worksteal
 # Lints the page's JavaScript. npx fetches it once, into its own cache.
 BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.13
 HERE := not docker and not tflite_runtime
+# PASSED is a file in which .ci/run lists the tests that have passed, so that its next step leaves them out.
+NOT_AGAIN = $(if $(PASSED),--passed=$(PASSED))
+LONG_TESTS := $(BIN)/pytest $(PARALLEL) -m "long and not demo and $(HERE)"
+LONG_FOLDERS := agent broker cli features project release
+# The parts of `make test-long`; tests/README.md describes them.
+LONG_PARTS := $(LONG_FOLDERS) other properties demos compose upgrades oldest-python oldest-opencv tflite-runtime arm64 \
+  sklearn pytorch tritonclient workflow
+PARTS ?= $(LONG_PARTS)
 BENCHMARKS := swarm team rovers pilot heal loop radio backbone mosquitto clients broker chain amqtt durability memory cameras \
   warehouse board shift infer models results together learn walkers lenses attacks detectors export
 # The README quotes these, so they run three times.
@@ -25,7 +33,7 @@ REPLAYS := tracker floor
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install develop demo bench fuzz test test-quick test-slow test-demos test-all test-long coverage arm64 sweep sweep-meshes sweep-devices sweep-lives check reference lock wheel release clean
+.PHONY: help install develop demo bench fuzz test test-quick test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices sweep-lives check reference lock wheel release clean
 
 help:
 	@echo "make demo      run five rovers on this machine, with a dashboard; Ctrl-C stops them"
@@ -34,9 +42,8 @@ help:
 	@echo "make test      run the linters, the type checker and the quick tests"
 	@echo "make test-quick run only the quick tests; TESTS selects folders"
 	@echo "make test-slow run the slow tests"
-	@echo "make test-demos test the real-time demos, one at a time"
 	@echo "make test-all  run all of the tests above"
-	@echo "make test-long test the remaining seeds, rounds and test cases, Python 3.11, and third-party tools; run it before a release"
+	@echo "make test-long run the remaining tests, for hours; PARTS selects from: $(LONG_PARTS)"
 	@echo "make coverage  write the line coverage of the quick tests to .coverage-report; no minimum is enforced"
 	@echo "make arm64     run a device on an emulated arm64 Debian; takes 90 seconds"
 	@echo "make sweep     simulate faults in meshes, devices, whole fleets and robots, with one seed after another, until Ctrl-C or SWEEP_SECONDS"
@@ -135,29 +142,49 @@ test: develop
 # The first command only loads conftest.py. In a new clone that compiles what all shards import, or each of them would.
 test-quick: develop
 	@$(BIN)/pytest --quiet --markers >/dev/null
-	$(BIN)/python -m tests.support.shards --quiet --hypothesis-profile quick -m "not slow and not long and $(HERE)" $(TESTS)
+	$(BIN)/python -m tests.support.shards --quiet $(NOT_AGAIN) --hypothesis-profile quick -m "not slow and not long and $(HERE)" $(TESTS)
 
-# Hypothesis's tests are among them, since `make test` draws only a fifth of their examples.
+# With PASSED, the quick tests that an earlier run has skipped are added.
 test-slow: develop
-	$(BIN)/pytest $(PARALLEL) -m "(slow or hypothesis) and not long and not demo and $(HERE)"
-
-# A demo runs up to a dozen processes in real time. Beside other tests, they would miss their deadlines.
-# Only their files are named, since loading all tests takes seconds.
-test-demos: develop
-	$(BIN)/pytest -m "demo and not long" $$(grep -rl --include 'test_*.py' 'mark\.demo' tests | sort)
+	$(BIN)/pytest $(PARALLEL) $(NOT_AGAIN) -m "$(if $(PASSED),,slow and )not long and $(HERE)"
 
 test-all: test
 	$(MAKE) test-slow
-	$(MAKE) test-demos
 
+# One part after the other, also with --jobs and after a failure.
 test-long: develop
-	$(BIN)/pytest $(PARALLEL) -m "long and not docker and not demo"
-	$(BIN)/pytest -m "long and (docker or demo)"
+	@for part in $(PARTS); do \
+	  case " $(LONG_PARTS) " in *" $$part "*) ;; *) echo "there is no part $$part; there are: $(LONG_PARTS)"; exit 2;; esac; \
+	done
+	@failed=; for part in $(PARTS); do \
+	  echo "== $$part"; $(MAKE) --no-print-directory long-$$part || failed="$$failed $$part"; \
+	done; [ -z "$$failed" ] || { echo "make test-long: these parts have failed:$$failed"; exit 1; }
+
+$(LONG_FOLDERS:%=long-%):
+	$(LONG_TESTS) tests/$(@:long-%=%)
+
+long-other:
+	$(LONG_TESTS) $(LONG_FOLDERS:%=--ignore=tests/%)
+
+# `make test` draws only a fifth of their examples.
+long-properties:
+	$(BIN)/pytest $(PARALLEL) -m "hypothesis and not slow and not long and $(HERE)"
+
+# A demo runs up to a dozen processes in real time. Beside other tests, they would miss their deadlines.
+long-demos:
+	$(BIN)/pytest -m "demo and $(HERE)"
+
+long-compose:
+	$(BIN)/pytest -m "long and docker"
+
+long-upgrades:
 	tools/check_upgrade.sh -q -m long
-	tools/check_oldest_python.sh
-	tools/check_sklearn.sh -q
-	tools/check_pytorch.sh -q
-	tools/check_tritonclient.sh -q
+
+long-oldest-python long-arm64 long-workflow:
+	tools/check_$(subst -,_,$(@:long-%=%)).sh
+
+long-oldest-opencv long-tflite-runtime long-sklearn long-pytorch long-tritonclient:
+	tools/check_$(subst -,_,$(@:long-%=%)).sh -q
 
 # A test that fails while it is measured, and so is slower, does not prevent the report.
 coverage: develop

@@ -20,6 +20,7 @@ from flockmq.cli.commands.doctor.system_programs import ADMIN_FOLDERS
 from flockmq_broker.security.users import passwords
 from tests.support.event_loops import loop_factories
 from tests.support.fork_servers import Preloader
+from tests.support.passed_tests import PassedTests
 from tests.support.program import run_cli
 from tests.support.shards import Shard
 
@@ -58,6 +59,9 @@ def pytest_addoption(parser):
     parser.addoption(
         "--shard", type=Shard.parse, help="run only this part of the test files, such as 2/4"
     )
+    parser.addoption(
+        "--passed", type=Path, help="leave out the tests in this file, and add those that pass"
+    )
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -68,8 +72,10 @@ def pytest_ignore_collect(collection_path, config):
     return None  # pytest's own rules decide
 
 
-def pytest_configure():
+def pytest_configure(config):
     """Set the environment. Temporary files are in memory if there is room, since devices wait for the disk often."""
+    if file := config.getoption("passed"):
+        config.pluginmanager.register(PassedTests(file))
     os.environ["XDG_CONFIG_HOME"] = os.devnull  # the developer's flockmq.toml names a real device
     os.environ["OPENBLAS_NUM_THREADS"] = "1"  # as in a device; idle threads would spin
     os.environ["ORT_DISABLE_TELEMETRY"] = "1"  # for tests that import ONNX Runtime themselves
@@ -99,9 +105,11 @@ def pytest_collection():
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` chooses
 def pytest_collection_modifyitems(items):
-    """Mark further seeds slow or long, whichever test draws them, and the cases of `slow_cases` and `long_cases`."""
+    """Mark further seeds slow or long, the demos long, and the cases of `slow_cases` and `long_cases`."""
     places, first_cases, case_numbers = {}, {}, defaultdict(itertools.count)
     for item in items:
+        if item.get_closest_marker("demo"):
+            item.add_marker("long")
         if item.get_closest_marker("slow_cases"):
             first = first_cases.setdefault(item.function, item)
             if item is not first:

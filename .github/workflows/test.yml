@@ -1,4 +1,4 @@
-# The README's two commands and the slow tests before each merge, and the remaining checks of .ci/run each night.
+# The README's two commands and the slow tests before each merge, and all other tests each night.
 name: test
 
 on:
@@ -21,15 +21,14 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { check: readme, python: "3.11" }
-          - { check: readme, python: "3.14" }
           - { check: test, python: "3.11" }
           - { check: test, python: "3.12" }
           - { check: test, python: "3.13" }
           - { check: test, python: "3.14" }
           - { check: test-slow, python: "3.13" } # that of Raspberry Pi OS 13
           - { check: test-slow, python: "3.14" }
-          - { check: test-demos, python: "3.14" }
+          - { check: compose, python: "3.14" }
+          - { check: upgrade, python: "3.11" }
     steps:
       - uses: actions/checkout@v5
         with:
@@ -43,8 +42,6 @@ jobs:
       - run: .ci/run ${{ matrix.check }}
         env:
           PYTHON: python
-      - run: make demo OPTIONS=--headless
-        if: matrix.check == 'test-demos'
 
   # Debian's Python is removed from this image, so make must download one.
   only-newest-python:
@@ -61,23 +58,27 @@ jobs:
       - run: make demo OPTIONS=--headless
       - run: make test
 
-  # Left out: the job `merge` covers `oldest-python`, GitHub itself checks the `workflow`, and `arm64` needs Debian.
+  # Each part of `make test-long`, except `arm64`, which needs Debian, and `workflow`, which GitHub itself checks.
   nightly:
-    name: ${{ matrix.check }}
+    name: ${{ matrix.part }}
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 240
     strategy:
       fail-fast: false
       matrix:
-        check: [compose, upgrades, tflite-runtime, oldest-opencv]
+        part: [agent, broker, cli, features, project, release, other, properties, demos, compose, upgrades,
+               oldest-python, oldest-opencv, tflite-runtime, sklearn, pytorch, tritonclient]
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
-      - run: .ci/run ${{ matrix.check }}
-        env:
-          PYTHON: python
+          python-version: |
+            3.11
+            3.14
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      - run: .ci/run long ${{ matrix.part }}

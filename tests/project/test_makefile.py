@@ -1,6 +1,7 @@
 """`make develop` installs the extras that an environment lacks, and no others. It finds or downloads a Python."""
 
 import os
+import re
 import shutil
 import subprocess
 
@@ -140,3 +141,11 @@ def test_named_python_that_is_too_new_is_refused(laptop, tmp_path):
 def test_python_without_venv_is_explained(laptop):
     laptop.add("bin/python3", "exit 1")
     assert "Debian: python3-venv" in laptop.run("make install").stderr
+
+
+def test_nightly_workflow_runs_the_parts_of_the_long_tests():
+    listed = subprocess.check_output(["make", "help"], cwd=ROOT, text=True)
+    parts = re.search(r"PARTS selects from: (.*)", listed)[1].split()
+    workflow = (ROOT / ".github/workflows/test.yml").read_text()
+    nightly = re.findall(r"[\w-]+", re.search(r"part: \[([^]]*)", workflow)[1])
+    assert set(nightly) == set(parts) - {"arm64", "workflow"}

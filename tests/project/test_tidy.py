@@ -7,8 +7,6 @@ from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import NamedTuple
 
-import pytest
-
 from tests.support.paths import ROOT
 
 PACKAGES = ("agent", "broker")
@@ -86,7 +84,6 @@ def test_top_level_has_what_users_expect_there():
     assert [name for name in names.split() if not (ROOT / name).exists()] == []
 
 
-@pytest.mark.slow
 def test_there_are_no_import_cycles():
     """Imports for type checkers and those inside functions count: such modules can only be understood together."""
     modules = {_module(path): path for path in SOURCE}

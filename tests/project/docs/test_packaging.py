@@ -73,7 +73,6 @@ def imported_packages(text):
             yield from (each.value for each in node.args if isinstance(each, ast.Constant))
 
 
-@pytest.mark.slow
 def test_every_imported_package_is_declared():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"].values()

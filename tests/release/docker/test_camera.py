@@ -13,7 +13,7 @@ from tests.release.docker.fleet import remains_of, until, why_docker_is_unusable
 from tests.support.paths import ROOT
 from tests.support.program import output_of
 
-pytestmark = [pytest.mark.docker, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.docker, pytest.mark.long, pytest.mark.timeout(1200)]
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from tests.release.docker.fleet import (
     why_docker_is_unusable,
 )
 
-pytestmark = [pytest.mark.docker, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.docker, pytest.mark.long, pytest.mark.timeout(300)]
 
 
 def page_blocks(language):
