@@ -12,6 +12,7 @@ from unittest import mock
 
 import pytest
 
+from flockmq.cli.connection import start_wait
 from flockmq.cli.start import main
 from tests.support.waiting import DEADLINE_S
 
@@ -40,11 +41,15 @@ class Result(NamedTuple):
 
 
 def run_cli(*arguments, given="", cwd="."):
-    """Run a command in this process, which is fifty times as fast as a new one; `given` is its standard input."""
+    """Run a command in this process, which is fifty times as fast as a new one; `given` is its standard input.
+
+    It does not wait for a device that is starting.
+    """
     out, err = io.StringIO(), io.StringIO()
     with (
         mock.patch.object(sys, "argv", ["flockmq", *map(str, arguments)]),
         mock.patch.object(sys, "stdin", io.StringIO(given)),
+        mock.patch.object(start_wait, "START_S", 0),
         contextlib.chdir(cwd),
         contextlib.redirect_stdout(out),
         contextlib.redirect_stderr(err),

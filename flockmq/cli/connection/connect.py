@@ -17,6 +17,7 @@ import msgspec
 from flockmq.cli.arguments import TLS_PORT, address_of, is_default
 from flockmq.cli.connection.device_client import HUNG_UP, ConnectionEndedError, DeviceClient
 from flockmq.cli.connection.session import CLEAN_SESSION, NEVER_S, CommandSession
+from flockmq.cli.connection.start_wait import StartWait
 from flockmq.cli.output.progress import progress, waiting
 from flockmq.cli.output.text import printable
 from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedError
@@ -82,6 +83,8 @@ class Target(NamedTuple):
     """User name and password; None to connect anonymously."""
     identity: Path | None = None
     """The identity folder that `tls` uses. Operators also sign models with it."""
+    start_wait: StartWait | None = None
+    """The wait for a device that is starting; None to fail at the first refused connection."""
 
     def __str__(self) -> str:
         """Return the address, for messages."""
@@ -141,7 +144,7 @@ def target_of(
         from flockmq.cli.connection.password import read_login
 
         login = read_login(user, password_file)
-    return Target(*address, tls, login, identity)
+    return Target(*address, tls, login, identity, StartWait())
 
 
 def _trust_of(identity: Path) -> Trust:
@@ -256,35 +259,35 @@ async def _connected(
     login = target.login
     mqtt5 = mqtt5 or bool(mqtt5_for)
     passwords = [None] if login is None else [password.decode() for password in login.passwords]
-    while True:
-        connected = False
-        progress_line = ExitStack()
+    if start_wait := target.start_wait:
+        start_wait.begin()
+    with ExitStack() as progress_line:
         if not quiet:
-            progress_line.enter_context(waiting(f"connecting to {target}"))
-        try:
-            async with create(target.port, mqtt5, passwords[0]) as client:
-                progress_line.close()
-                connected = True
-                yield client
-                return
-        except ConnectionEndedError as error:
-            if connected:
-                raise _closed(target, error, client.closing_reason, mqtt5=mqtt5) from None
-            if mqtt5 and error.code == _UNSUPPORTED_VERSION:
-                if own_port := await _moved_port(target):
-                    target = target._replace(port=own_port)
-                    continue
-                if mqtt5_for:
-                    raise NotAcceptedError(
-                        f"the broker on {target} does not support MQTT 5, which {mqtt5_for} requires"
-                    ) from None
-                mqtt5 = False
-            elif error.code == _WRONG_PASSWORD and len(passwords) > 1:
-                del passwords[0]
-            else:
-                raise _no_device(target, error) from None
-        finally:
-            progress_line.close()
+            progress_line.enter_context(waiting(lambda: f"connecting to {target}"))
+        while True:
+            connected = False
+            try:
+                async with create(target.port, mqtt5, passwords[0]) as client:
+                    progress_line.close()
+                    connected = True
+                    yield client
+                    return
+            except ConnectionEndedError as error:
+                if connected:
+                    raise _closed(target, error, client.closing_reason, mqtt5=mqtt5) from None
+                if mqtt5 and error.code == _UNSUPPORTED_VERSION:
+                    if own_port := await _moved_port(target):
+                        target = target._replace(port=own_port)
+                        continue
+                    if mqtt5_for:
+                        raise NotAcceptedError(
+                            f"the broker on {target} does not support MQTT 5, which {mqtt5_for} requires"
+                        ) from None
+                    mqtt5 = False
+                elif error.code == _WRONG_PASSWORD and len(passwords) > 1:
+                    del passwords[0]
+                elif not (error.is_port_closed and start_wait and await start_wait.pause()):
+                    raise _no_device(target, error) from None
 
 
 async def _moved_port(target: Target) -> int:

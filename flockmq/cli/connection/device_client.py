@@ -63,11 +63,13 @@ class ConnectionEndedError(Exception):
 
     Attributes:
         code: The MQTT 5 reason code with which the broker refused or closed the connection; 0 if it gave none.
+        is_port_closed: Whether the host has answered that nothing listens on the port.
     """
 
-    def __init__(self, text: str, code: int = 0) -> None:
+    def __init__(self, text: str, code: int = 0, cause: BaseException | None = None) -> None:
         super().__init__(text)
         self.code = code
+        self.is_port_closed = isinstance(cause, ConnectionRefusedError)
 
 
 class Message(NamedTuple):
@@ -149,7 +151,7 @@ class DeviceClient(PacketConnection):
             raise ConnectionEndedError("Operation timed out") from None
         except (OSError, ValueError) as error:
             self.abandon()
-            raise ConnectionEndedError(str(error)) from None
+            raise ConnectionEndedError(str(error), cause=error) from None
         except BaseException:
             self.abandon()
             raise

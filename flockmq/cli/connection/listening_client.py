@@ -35,7 +35,7 @@ async def listening(*, mqtt5: bool, **options: Any) -> AsyncIterator[ListeningCl
             yield client
     except aiomqtt.MqttError as error:
         code = _reason_code(error) or _reason_code(error.__cause__)
-        raise ConnectionEndedError(str(error), code) from None
+        raise ConnectionEndedError(str(error), code, error.__context__) from None
 
 
 def _reason_code(error: BaseException | None) -> int:
