@@ -159,6 +159,18 @@ async def test_claim_without_an_effect_is_a_problem_and_the_pose_still_counts(fi
         assert claims(fleet, "a", "7") == [FREE]
 
 
+@pytest.mark.parametrize("cause", ["operator", "start"])
+async def test_stopped_robot_is_not_blamed_for_a_claim_that_it_cannot_change(cause):
+    async with swarm("a", floor=ROBOT) as fleet:
+        for why, count in ("it is stopped", 0), ("", 1):
+            fleet.device("a")._parts.emit(StopEvent(cause, why))
+            for _ in range(15):
+                await publish_pose(fleet, "a", 0, claim="8")
+                await asyncio.sleep(1)
+                problems = fleet.device("a").report()["problems"]
+            assert len(problems) == count
+
+
 async def test_each_of_two_poses_in_one_turn_is_read_with_its_own_fields():
     async with yard("a") as team:
         device, taken = team.fleet.device("a"), []
