@@ -152,7 +152,7 @@ async def _medians_ms(
     device: list[tuple[float, float]] = []
     plain: list[float] = []
     for _ in range(turns):
-        await run_flockmq("swarm", "go", "--port", str(port))  # a freeze ends the car's permit
+        await run_flockmq("swarm", "go", "--port", str(port))  # or the car waits after its freeze
         device += (await _device_ms(port, frames))[WARM_UP_FRAMES:]
         members = family({pid})[pid]
         try:

@@ -34,7 +34,9 @@ async def test_running_device_is_not_removed(tmp_path):
         assert_one_line(await call("fleet", "remove", "r2", *at), "still running.*switch it off")
         await fleet.kill("r2")
         await until_absent(r1, "r2")
-        assert "run `flockmq fleet remove r2`" in (await call("swarm", "stop", *at)).out
+        assert (
+            "run `flockmq fleet remove r2`" in (await call("swarm", "stop", *at, "--within", 1)).out
+        )
         assert "r2 is removed" in (await call("fleet", "remove", "r2", *at)).out
         assert (await call("swarm", "stop", *at)).code == 0
 
@@ -63,7 +65,7 @@ async def test_rover_with_a_certificate_is_a_member_until_it_is_revoked_and_remo
 
         await r1.node.publish("flock/v1/town/revocation/town", pem_payload(identities.revoke("r2")))
         await until(lambda: any("fleet remove r2" in each for each in remedies()), "the advice")
-        assert "not confirmed by r2" in (await call("swarm", "stop", *at)).err
+        assert "not confirmed by r2" in (await call("swarm", "stop", *at, "--within", 1)).err
 
         assert "r2 is removed" in (await call("fleet", "remove", "r2", *at)).out
         for verb in "stop", "go":

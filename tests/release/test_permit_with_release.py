@@ -1,4 +1,4 @@
-"""Only for 0.16.0: the permit in a fleet that is upgraded device by device, and goes back."""
+"""The permit and the stop in a fleet that is upgraded device by device, and goes back."""
 
 import asyncio
 from itertools import pairwise
@@ -17,10 +17,12 @@ ROBOTS = {"r1", "r2"}
 QUIET_S = 12
 
 
-def with_old_fleet(story):
+def with_fleet(story, upgraded=()):
     async def run(site):
         for name in NAMES:
             await site.switch_on(name)
+        await expect(site, set())
+        await site.order("r1", GO)
         await expect(site, ROBOTS)
         await story(site)
 
@@ -28,7 +30,7 @@ def with_old_fleet(story):
         release(LAST)
     except ValueError:
         pytest.skip("needs the history of the repository")
-    simulate(run, 1, [*pairwise(NAMES)], dict.fromkeys(NAMES, LAST))
+    simulate(run, 1, [*pairwise(NAMES)], {name: LAST for name in NAMES if name not in upgraded})
 
 
 async def expect(site, movers):
@@ -51,7 +53,7 @@ def test_driving_fleet_is_upgraded_and_goes_back_without_a_go(order):
                 await install(site, name, version)
                 await expect(site, ROBOTS)
 
-    with_old_fleet(story)
+    with_fleet(story)
 
 
 def test_stopped_fleet_stays_stopped_during_its_upgrade_until_a_go_at_an_old_camera():
@@ -67,13 +69,43 @@ def test_stopped_fleet_stays_stopped_during_its_upgrade_until_a_go_at_an_old_cam
         await site.order(CAMERA, GO, by=PRESENT)
         await expect(site, ROBOTS)
 
-    with_old_fleet(story)
+    with_fleet(story)
 
 
-def test_old_camera_releases_no_upgraded_robot():
+def test_old_camera_releases_a_sole_robot_after_its_upgrade():
     async def story(site):
         site.switch_off("r2")
         await install(site, "r1", PRESENT)
-        await expect(site, set())
+        await expect(site, {"r1"})
 
-    with_old_fleet(story)
+    with_fleet(story)
+
+
+def test_old_robot_renews_the_permit_of_an_upgraded_camera_for_a_minute():
+    async def story(site):
+        site.switch_off("r2")
+        await asyncio.sleep(45)
+        for off_s, movers in (45, {"r1"}), (62, set()):
+            site.switch_off("r1")
+            await asyncio.sleep(off_s)
+            await site.switch_on("r1")
+            await expect(site, movers)
+
+    with_fleet(story, upgraded={CAMERA})
+
+
+def test_old_robots_confirmation_counts_only_for_the_stop_before_it():
+    async def story(site):
+        unconfirmed = "r2: the stop is not confirmed"
+        await site.order("r1", STOP)
+        await asyncio.sleep(1)
+        await site.confirm_stop("r2")
+        await asyncio.sleep(1)
+        site.split({"r2"})
+        await asyncio.sleep(QUIET_S)
+        assert unconfirmed not in await site.problems("r1")
+        await site.order("r1", STOP)
+        await asyncio.sleep(QUIET_S)
+        assert unconfirmed in await site.problems("r1")
+
+    with_fleet(story, upgraded={"r1"})

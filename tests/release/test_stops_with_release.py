@@ -38,9 +38,9 @@ class Rovers:
             yield ports
 
     def order(self, release, verb, ports):
-        """Send an order. Without agents, the exit status says nothing."""
+        """Send an order, which all rovers must confirm."""
         program, env = self._releases[release].values()
-        options = "-p", str(ports[1]), "--identity", f"identity-{release}", "--within", "1"
+        options = "-p", str(ports[1]), "--identity", f"identity-{release}", "--within", "60"
         done = subprocess.run(
             [*program, "swarm", verb, *options],
             env=env,
@@ -48,7 +48,7 @@ class Rovers:
             text=True,
             check=False,
         )
-        assert "the stop of site town is" in done.stdout, done.stderr
+        assert done.returncode == 0, done.stdout + done.stderr
 
 
 def expect(causes, *rovers):
@@ -65,10 +65,10 @@ def rovers(tmp_path, monkeypatch):
 
 def test_orders_of_either_release_apply_to_both(rovers):
     with rovers.running("a", "old") as old, rovers.running("b", "new", ("a", old[1])) as new:
-        expect([], old)
-        expect(["start"], new)
+        expect(["start"], old, new)
+        poll_until(lambda: output_of("status", "-p", new[0]), lambda text: "up: a" in text)
         rovers.order("new", "go", new)
-        expect([], new)
+        expect([], old, new)
         for stopper, lifter, at in (
             ("old", "new", old),
             ("new", "old", old),
@@ -91,4 +91,4 @@ def test_stored_stop_outlasts_a_change_of_release(rovers, first, second):
         rovers.order(second, "go", rover)
         expect([], rover)
     with rovers.running("a", first) as rover:
-        expect([] if first == "old" else ["start"], rover)
+        expect(["start"], rover)

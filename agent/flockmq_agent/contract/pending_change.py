@@ -17,11 +17,6 @@ if TYPE_CHECKING:
 class OutcomeUnknown(NoDevice):
     """A change was sent, but not confirmed. It may have taken effect."""
 
-    def __init__(self, text: str, site: str = "") -> None:
-        super().__init__(text)
-        self.site = site
-        """The site to which the change was sent, if the sender knows it."""
-
 
 class PendingChange:
     """A context manager that turns `NoDevice` into `OutcomeUnknown` once the change has been sent.
@@ -31,21 +26,19 @@ class PendingChange:
     Args:
         what: The change, as the subject of a sentence.
         advice: How to find out whether it has taken effect.
-        site: See `OutcomeUnknown`.
 
     Attributes:
         is_sent: Set this just before the change is sent.
     """
 
-    def __init__(self, what: str, advice: str, site: str = "") -> None:
-        self._what, self._advice, self._site = what, advice, site
+    def __init__(self, what: str, advice: str) -> None:
+        self._what, self._advice = what, advice
         self.is_sent = False
 
     def unknown(self, why: object) -> OutcomeUnknown:
         """Return the error that says why the outcome is unknown."""
         return OutcomeUnknown(
-            f"the outcome is unknown: {self._what} was sent and may have taken effect, but {why}; {self._advice}",
-            self._site,
+            f"the outcome is unknown: {self._what} was sent and may have taken effect, but {why}; {self._advice}"
         )
 
     def __enter__(self) -> Self:

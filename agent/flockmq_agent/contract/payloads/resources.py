@@ -36,6 +36,8 @@ STOP_REASONS_MAX: Final = 8
 """Maximum reasons for which one robot may not move: twice the present number of causes."""
 GRANTS_MAX: Final = 64
 """Maximum requests for a permit that one message grants, which take 1 kB. The others follow in the next message."""
+ORDERS_MAX: Final = 64
+"""Maximum stops and `go`s that a device keeps. It normally has one, and one more for each side of a partition."""
 STOP_OFF: Final = "off"
 """`stop` of a rover that no operator has stopped."""
 STOP_ON: Final = "on"
@@ -174,3 +176,5 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """While the device asks for a permit: the random id of that request (`fleet/stop_signal/permit.py`)."""
     grants: Annotated[tuple[Id, ...], Meta(max_length=GRANTS_MAX)] = ()
     """The requests for a permit that the device grants."""
+    orders: Annotated[tuple[Id, ...], Meta(max_length=ORDERS_MAX)] | None = None
+    """The ids of the robot's newest stops and `go`s, which `stop` confirms; None from other devices and from 0.17.0."""

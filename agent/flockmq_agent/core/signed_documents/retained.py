@@ -141,9 +141,7 @@ async def publish_retained(
     others: list[bytes] = []
     accepted = False
     command = "model status" if classify(topic).name == "model" else "setting show"
-    with PendingChange(
-        f"the {what}", f"check with `flockmq {command}`", parse(topic).get("site", "")
-    ) as change:
+    with PendingChange(f"the {what}", f"check with `flockmq {command}`") as change:
         async with access.connect() as client:
             await client.subscribe(topic)
             change.is_sent = True

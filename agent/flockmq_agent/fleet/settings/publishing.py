@@ -89,6 +89,23 @@ class SettingResult(msgspec.Struct, omit_defaults=True):
     device: str | None = None
 
 
+class SentOrder(NamedTuple):
+    """A stop or a `go` that has been sent."""
+
+    site: str
+    id: str
+    doubt: OutcomeUnknown | None = None
+    """Why it may not have arrived, if the device has not confirmed it."""
+
+
+class _Signed(NamedTuple):
+    """A setting that is ready to be published."""
+
+    topic: str
+    payload: bytes
+    counter: int
+
+
 class _Unconfirmed(NamedTuple):
     """The saved work of a revoked operator, which a change replaces."""
 
@@ -109,7 +126,21 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
     """
     value = _checked(change)
     fleet, signer = await _read_fleet(access)
-    return await _publish(access, fleet, signer, change, value)
+    signed = await _prepare(fleet, signer, change, value)
+    await _publish(access, signer, signed)
+    return SettingResult(change.name, fleet.site, signed.counter, change.device or None)
+
+
+async def publish_order(access: FleetAccess, *, is_stop: bool) -> SentOrder:
+    """Publish a stop or a `go`. It raises the errors of `publish_setting`, but returns an unknown outcome."""
+    fleet, signer = await _read_fleet(access)
+    signed = await _prepare_order(fleet, signer, is_stop=is_stop)
+    order = SentOrder(fleet.site, read_order(fleet.site, signed.payload).id)
+    try:
+        await _publish(access, signer, signed)
+    except OutcomeUnknown as doubt:
+        return order._replace(doubt=doubt)
+    return order
 
 
 async def publish_go_unless_stopped(access: FleetAccess) -> bool:
@@ -123,7 +154,7 @@ async def publish_go_unless_stopped(access: FleetAccess) -> bool:
     for order in _known_orders(signer, topic, fleet.retained):
         stops.add(order)
     if not stops.is_stopped:
-        await _publish(access, fleet, signer, SettingChange(STOP_SETTING, "null"), b"null")
+        await _publish(access, signer, await _prepare_order(fleet, signer, is_stop=False))
     return not stops.is_stopped
 
 
@@ -134,9 +165,15 @@ async def _read_fleet(access: FleetAccess) -> tuple[FleetSnapshot, Signer]:
     return fleet, await asyncio.to_thread(Signer, access.identity, fleet.of_all_sites)
 
 
-async def _publish(
-    access: FleetAccess, fleet: FleetSnapshot, signer: Signer, change: SettingChange, value: bytes
-) -> SettingResult:
+async def _prepare_order(fleet: FleetSnapshot, signer: Signer, *, is_stop: bool) -> _Signed:
+    value = "true" if is_stop else "null"
+    return await _prepare(fleet, signer, SettingChange(STOP_SETTING, value), value.encode())
+
+
+async def _prepare(
+    fleet: FleetSnapshot, signer: Signer, change: SettingChange, value: bytes
+) -> _Signed:
+    """Check a change against the fleet's state, and sign it."""
     topic = setting_topic(site=fleet.site, name=change.name, device=change.device)
     unconfirmed = _unconfirmed_at_device(topic, fleet.retained[SETTINGS_TOPIC])
     if unconfirmed is None:  # saved work may have outlasted its device
@@ -151,9 +188,15 @@ async def _publish(
     payload = await asyncio.to_thread(
         _sign, signer, topic, change, value, counter, unconfirmed, fleet.retained
     )
+    return _Signed(topic, payload, counter)
+
+
+async def _publish(access: FleetAccess, signer: Signer, signed: _Signed) -> None:
+    topic, payload, _ = signed
     further = await sign_again(signer, [topic])
     if is_order := key_of(topic) == STOP_SETTING:
-        further.insert(0, (order_topic(fleet.site, read_order(fleet.site, payload).id), payload))
+        site = parse(topic)["site"]
+        further.insert(0, (order_topic(site, read_order(site, payload).id), payload))
     try:
         others = await publish_retained(
             access, topic, payload, "setting", further, watches=not is_order
@@ -164,7 +207,6 @@ async def _publish(
     await asyncio.to_thread(remember_setting, access.identity, topic, payload)
     if not is_order:  # concurrent orders all count
         signer.check_conflicts(topic, payload, others)
-    return SettingResult(change.name, fleet.site, counter, change.device or None)
 
 
 async def publish_setting_to_sites(

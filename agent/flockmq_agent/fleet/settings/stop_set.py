@@ -10,9 +10,10 @@ it. The lists are cumulative, so the newest order alone lifts the stop of a rove
 from __future__ import annotations
 
 from itertools import chain, zip_longest
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_agent.contract.errors import SettingError
+from flockmq_agent.contract.payloads.resources import ORDERS_MAX
 from flockmq_agent.core.interfaces.commissioning import STOP_ORDER, STOP_SETTING
 from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_agent.fleet.settings.setting import SEEN_MAX, read_setting
@@ -21,9 +22,6 @@ from flockmq_broker.api.topics import is_id, topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
-
-ORDERS_MAX: Final = 64
-"""Maximum orders that a device keeps. It normally has one, and one more for each side of a partition."""
 
 
 class Order(NamedTuple):
@@ -104,7 +102,13 @@ class StopSet:
     def __init__(self) -> None:
         self.orders: dict[str, Order] = {}
         """By id."""
-        self.is_stopped = False
+        self.in_force: set[str] = set()
+        """The ids of the stops that no order supersedes."""
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a stop is in force."""
+        return bool(self.in_force)
 
     def has_seen(self, order_id: str) -> bool:
         """Return whether an order is known, or is listed by a known one."""
@@ -124,7 +128,7 @@ class StopSet:
         if len(orders) > ORDERS_MAX:
             oldest = min(orders.values(), key=lambda order: (order.id in in_force, order.counter))
             del orders[oldest.id]
-        self.is_stopped = bool(_stops_in_force(orders.values()))
+        self.in_force = _stops_in_force(orders.values())
 
 
 def _stops_in_force(orders: Collection[Order]) -> set[str]:

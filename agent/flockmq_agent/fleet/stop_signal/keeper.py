@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.contract.catch_up import ALONE, CATCH_UP_S
+from flockmq_agent.contract.catch_up import ALONE
 from flockmq_agent.contract.local_topics import START_TOPIC
 from flockmq_agent.contract.payloads.problem import STOP, UNCONFIRMED_STOP
 from flockmq_agent.contract.payloads.resources import GRANTS_MAX, STOP_ON
@@ -34,8 +34,9 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.signed_documents.restorer import REPEAT_S, random_pause_s
 from flockmq_agent.fleet.catch_up.part import POLL_S, CatchUpPart
 from flockmq_agent.fleet.settings.part import SettingsPart
-from flockmq_agent.fleet.stop_signal.permit import Permit
+from flockmq_agent.fleet.stop_signal.permit import Permit, is_robot_with_permit
 from flockmq_agent.fleet.stop_signal.replica import StopReplica
+from flockmq_agent.fleet.stop_signal.thaw import Thaw
 from flockmq_broker.api.node import LINK_TIMEOUT_MS, PROGRAM_PREFIX
 from flockmq_broker.api.runtime import get_logger, uptime_ms, wait_for_event
 from flockmq_broker.api.topics import topic_names
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.fleet.settings.stop_set import Order
+    from flockmq_agent.world.views.view import Heard
     from flockmq_broker.api.topics import Delivered
 
 logger = get_logger(__name__)
@@ -76,7 +78,7 @@ class PermitKeeper(Part):
         self._drives_alone = context.config.drive_alone
         self._knows_robot = context.config.is_robot
         """Whether the fleet has a robot. Otherwise nobody needs a permit."""
-        self.permit = self._restored_permit()
+        self.permit = self._restored_permit(is_robot=context.config.is_robot)
         local_device.start_id = self.permit.start
         self._stored = {_IS_STOPPED: self.permit.was_stopped, _IS_NEW: self.permit.is_new}
         self._is_started = False
@@ -86,10 +88,10 @@ class PermitKeeper(Part):
         """By device: its request, until this device has granted it."""
         self._sent_request, self._repeat_at_s, self._pauses_s = "", math.inf, iter(REPEATS_S)
         self._ran_ms = uptime_ms()
-        self._thawed_s = -math.inf
+        self._thaw = Thaw((), -math.inf)
         self._must_review, self._must_share = asyncio.Event(), asyncio.Event()
 
-    def _restored_permit(self) -> Permit:
+    def _restored_permit(self, *, is_robot: bool) -> Permit:
         """Return the permit of a start. A board is new if its state is not that of a device which has run before."""
         node, stored = self._node, self._node.stored_values
         status = topic_names.status_topic(site=self._local_device.site, device=node.device)
@@ -97,6 +99,7 @@ class PermitKeeper(Part):
             stored.set_before_start(_IS_NEW, b"1")
         return Permit(
             lambda: os.urandom(6).hex(),
+            is_robot=is_robot,
             is_new=is_first_start or bool(stored.restored(_IS_NEW)),
             was_stopped=bool(stored.restored(_IS_STOPPED)),
         )
@@ -110,7 +113,7 @@ class PermitKeeper(Part):
             StopSettingEvent: lambda _: self._follow_stops(),
             LinkChangedEvent: self._on_link,
             CatchUpEvent: self._on_catch_up,
-            MotionEvent: lambda _: self._check_for_freeze(),
+            MotionEvent: lambda _: self._follow_clock(),
         }
 
     async def start(self) -> None:
@@ -122,23 +125,23 @@ class PermitKeeper(Part):
         return {"permit": self._keep_reviewing, "stops": self._keep_sharing}
 
     def resources(self, resources: Resources) -> Resources:
-        self._check_for_freeze()
+        self._follow_clock()
         permit = self.permit
-        if not (permit.request or (permit.may_grant and self._requests)):
+        if not (permit.request or self._must_grant):
             return resources
-        granted = [*self._requests][:GRANTS_MAX] if permit.may_grant else []
+        granted = [*self._requests][:GRANTS_MAX] if self._must_grant else []
         grants = tuple(map(self._requests.pop, granted))
         return msgspec.structs.replace(resources, permit_request=permit.request, grants=grants)
 
     def problems(self) -> Iterator[ProblemFinding]:
-        """During a stop, name each lost robot whose motors were not stopped when it was last heard."""
+        """During a stop, list each lost robot that had not confirmed it when it was last heard."""
         if not self._stops.is_site_stopped:
             return
         world = self._world.snapshot()
         states = world.states(time.monotonic_ns())
         for robot in sorted(world.robots()):
             heard = world.resources.get(robot)
-            if states.get(robot) == "lost" and (heard is None or heard.message.stop != STOP_ON):
+            if states.get(robot) == "lost" and not (heard and self._confirms_stop(heard)):
                 yield ProblemFinding(
                     STOP, "the stop is not confirmed", "it is out of reach, and may still be moving",
                     "stop it by hand", device=robot, about=UNCONFIRMED_STOP[1],
@@ -149,15 +152,32 @@ class PermitKeeper(Part):
         """The neighbours with which the device is not known to have caught up."""
         return sorted(name for name, is_caught_up in self._links.items() if not is_caught_up)
 
-    def _check_for_freeze(self) -> None:
-        """End the permit if the device has not run for longer than the timeout of a link."""
+    @property
+    def orders(self) -> tuple[str, ...]:
+        """The ids of the newest stops and `go`s that the device has."""
+        return self._stops.order_ids
+
+    def _confirms_stop(self, heard: Heard[Resources]) -> bool:
+        """Return whether a robot's motors have stopped for all stops in force, and not just for an earlier one."""
+        if heard.message.stop != STOP_ON:
+            return False
+        if heard.message.orders is None:  # 0.17.0 lists none, so any message after the stop counts
+            return heard.heard_ns > self._stops.last_stop_ns
+        return self._stops.in_force.issubset(heard.message.orders)
+
+    def _follow_clock(self) -> None:
+        """Tell the permit how much time has passed. Not to run for longer than the timeout of a link is a freeze."""
         before_ms, self._ran_ms = self._ran_ms, uptime_ms()
-        if self._is_started and (frozen_ms := self._ran_ms - before_ms) > LINK_TIMEOUT_MS:
-            if self.permit.is_held:
-                what = "%s: the device was frozen for up to %.1f s, so it needs a new permit"
-                logger.warning(what, self._node.device, frozen_ms / 1000)
-            self.permit.on_freeze()
-            self._thawed_s = time.monotonic()
+        permit, elapsed_ms = self.permit, self._ran_ms - before_ms
+        permit.pass_time(elapsed_ms / 1000)
+        if self._is_started and elapsed_ms > LINK_TIMEOUT_MS:
+            had_permit = permit.is_held or permit.is_suspended
+            permit.on_freeze(elapsed_ms / 1000)
+            if had_permit:
+                so = "checks for a missed stop" if permit.is_suspended else "needs a new permit"
+                what = "%s: the device was frozen for up to %.1f s, so it %s"
+                logger.warning(what, self._node.device, elapsed_ms / 1000, so)
+            self._thaw = Thaw(self._links, time.monotonic())
             self._announce_start()
             self._changed()
 
@@ -184,7 +204,7 @@ class PermitKeeper(Part):
 
     def _follow_stops(self, new_orders: Iterable[Order] = ()) -> None:
         if self._is_started:
-            self._check_for_freeze()
+            self._follow_clock()
             stops = self._stops
             self.permit.follow_stops(of_site=stops.is_site_stopped, own=stops.is_stopped_alone)
             for order in new_orders:
@@ -206,16 +226,18 @@ class PermitKeeper(Part):
         if resources.permit_request:
             self._requests[device] = resources.permit_request
             self._must_review.set()
-        if self.permit.request:
-            self._check_for_freeze()
-            request = self.permit.request
-            if request in resources.grants:
-                self.permit.on_grant(request)
-                self._changed()
+        self._follow_clock()
+        if is_robot_with_permit(resources) or (resources.stop and resources.grants):
+            self.permit.renew()
+        if (request := self.permit.request) in resources.grants:
+            self.permit.on_grant(request)
+            self._changed()
 
     def _on_link(self, link: LinkChangedEvent) -> None:
         if link.peer.startswith(PROGRAM_PREFIX):
             return
+        self._follow_clock()
+        self._thaw.on_link(link.peer, time.monotonic(), is_up=link.up)
         if link.up:
             self._links[link.peer] = False
             self.permit.follow_links(is_caught_up=False)
@@ -238,9 +260,9 @@ class PermitKeeper(Part):
     # What it does about that.
 
     @property
-    def _trusts_links(self) -> bool:
-        """Whether the links that died during the last freeze are closed by now, and new ones have had time to form."""
-        return time.monotonic() >= self._thawed_s + CATCH_UP_S
+    def _must_grant(self) -> bool:
+        """Whether there are requests that the device may grant. Without a link, it has caught up with nobody."""
+        return self.permit.may_grant and bool(self._requests and self._links)
 
     @property
     def _has_business(self) -> bool:
@@ -253,13 +275,15 @@ class PermitKeeper(Part):
     async def _keep_reviewing(self) -> None:
         while True:
             self._must_review.clear()
-            self._check_for_freeze()
+            self._follow_clock()
             pause_s = self._node.seconds_to_tick(TICK_S)
             if self._has_business:
                 await self._compare_with_neighbours()
                 self._review()
                 pause_s = POLL_S if self.awaited else min(pause_s, self._send_request())
-            if self.permit.may_grant and self._requests:
+                if self.permit.is_suspended:
+                    pause_s = min(pause_s, POLL_S)
+            if self._must_grant:
                 self._emit(ResourcesChangedEvent())
                 await asyncio.sleep(COLLECT_S)
             else:
@@ -274,8 +298,10 @@ class PermitKeeper(Part):
 
     def _review(self) -> None:
         """Tell the permit how far the device has caught up."""
-        self._check_for_freeze()
+        self._follow_clock()
         permit, before = self.permit, (self.permit.is_held, self.permit.signal)
+        if self._thaw.is_over(self._links, time.monotonic()):
+            permit.on_thawed()
         permit.follow_links(is_caught_up=not self.awaited)
         if self._drives_alone and self._has_heard_all():
             permit.drive_alone()
@@ -298,7 +324,7 @@ class PermitKeeper(Part):
         """Return whether the device has the stops of all neighbours that it can find."""
         if self.awaited or not (self._links or self._world.catch_up == ALONE):
             return False
-        return self._trusts_links or not self._catch_up.may_have_fleet()
+        return self._thaw.has_settled(time.monotonic()) or not self._catch_up.may_have_fleet()
 
     async def _keep_sharing(self) -> None:
         while True:

@@ -37,7 +37,7 @@ from flockmq_agent.core.parts.events import (
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.fleet.stop_signal.keeper import PermitKeeper
 from flockmq_agent.fleet.stop_signal.motors import UNREPORTED, VALID_S, IdleMotors, MotorsReport
-from flockmq_agent.fleet.stop_signal.permit import NEW_BOARD, STOPPED, STOPPED_ALONE
+from flockmq_agent.fleet.stop_signal.permit import NEW_BOARD, STOPPED, STOPPED_ALONE, SUSPENDED
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ class StopSignalPart(Part):
     def resources(self, resources: Resources) -> Resources:
         if not self._is_robot:
             return resources
-        stop, reasons = self._announced = self._state()
+        stop, reasons, orders = self._announced = self._state()
         is_unused = (
             self._is_new_rover and not self._local_device.node.clients.router.has_had_program
         )
@@ -115,6 +115,7 @@ class StopSignalPart(Part):
             resources,
             stop=stop,
             stop_reasons=reasons,
+            orders=orders,
             awaits_first_agent=is_unused and stop == STOP_UNHEARD,
         )
 
@@ -131,7 +132,12 @@ class StopSignalPart(Part):
             if not self._motors_have_stopped:
                 what, why = "is told to stop", f"{why}, but the motors are not reported as stopped"
             yield ProblemFinding(STOP, f"the {self._noun} {what}", why, do, NOTE)
-        elif why := signal.get(START_CAUSE):
+        elif (why := signal.get(START_CAUSE)) == SUSPENDED:
+            yield ProblemFinding(
+                STOP, f"the {self._noun} has stopped briefly", why, "wait a few seconds", NOTE,
+                about=NO_PERMIT[1],
+            )  # fmt: skip
+        elif why:
             do = "run `flockmq swarm go` once it is safe to move"
             if awaited := self._keeper.awaited:
                 do += f"; it is still catching up with {', '.join(awaited)}"
@@ -159,13 +165,13 @@ class StopSignalPart(Part):
         why = self._idle_motors.why(time.monotonic())
         return self._permit.reasons | ({MOTORS_CAUSE: why} if why else {})
 
-    def _state(self) -> tuple[str, dict[str, str]]:
-        """Return `stop` and `stop_reasons` of the device's resources."""
+    def _state(self) -> tuple[str, dict[str, str], tuple[str, ...]]:
+        """Return `stop`, `stop_reasons` and `orders` of the device's resources."""
         stop = STOP_OFF
         if self._permit.was_stopped:
             stop = STOP_ON if self._motors_have_stopped else STOP_UNHEARD
-        reasons = self._reasons().items()
-        return stop, {cause: why[:TEXT_CHARACTERS_MAX] for cause, why in reasons}
+        reasons = {cause: why[:TEXT_CHARACTERS_MAX] for cause, why in self._reasons().items()}
+        return stop, reasons, self._keeper.orders
 
     def _on_stop(self, stop: StopEvent) -> None:
         if stop.cause == MODEL_CAUSE:

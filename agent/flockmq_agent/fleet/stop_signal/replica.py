@@ -6,6 +6,7 @@ counts only if its key is valid when it arrives.
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -56,11 +57,23 @@ class StopReplica:
         self.own_topic = setting_topic(
             site=self._site, name=STOP_SETTING, device=local_device.device
         )
+        self.last_stop_ns = 0
+        """The monotonic time at which the device last took a stop that is new to it."""
 
     @property
     def is_site_stopped(self) -> bool:
         """Whether a stop of the whole site is in force."""
         return self._set.is_stopped
+
+    @property
+    def in_force(self) -> set[str]:
+        """The ids of the site's stops that are in force."""
+        return self._set.in_force
+
+    @property
+    def order_ids(self) -> tuple[str, ...]:
+        """The ids of the orders that still matter."""
+        return tuple(sorted(self._set.orders))
 
     @property
     def is_stopped_alone(self) -> bool:
@@ -97,6 +110,8 @@ class StopReplica:
         for order_id in before ^ self._set.orders.keys():
             stored = payload if order_id == order.id else None
             self._node.stored_values.set(_STORED + order_id, stored)
+        if order.id in self._set.in_force:
+            self.last_stop_ns = time.monotonic_ns()
         return order if order.id in self._set.orders else None
 
     def share(self) -> None:

@@ -1,7 +1,9 @@
 """`flockmq swarm stop` and `go`: publish an order for a site's robots, and collect their confirmations.
 
-A robot confirms in its resources message, which it sends at once after a change. It counts as stopped only if its
-motors are reported to have stopped. `flockmq_agent/contract/members.py` decides who must confirm.
+A robot confirms in its resources message, which it sends at once after a change. It counts as stopped only if that
+message lists the order, and its motors are reported to have stopped. `flockmq_agent/contract/members.py` decides who
+must confirm. The command also waits for a robot whose status is `lost`, since a device that returns from a partition
+brings such statuses of healthy robots with it.
 
 The confirmations are collected even if the connected device has not acknowledged the order, since it may have passed
 the order on.
@@ -23,48 +25,57 @@ from flockmq_agent.contract.payloads.resources import STOP_OFF, STOP_ON
 from flockmq_agent.contract.pending_change import OutcomeUnknown
 from flockmq_agent.core.interfaces.commissioning import STOP_SETTING
 from flockmq_agent.core.signed_documents.selection import read_document
-from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
+from flockmq_agent.fleet.settings.publishing import publish_order
 from flockmq_agent.fleet.settings.setting import read_setting
-from flockmq_agent.fleet.settings.stop_set import means_stop
+from flockmq_agent.fleet.settings.stop_set import means_stop, order_filter, read_order
 from flockmq_broker.api.node import is_supported
-from flockmq_broker.api.runtime import time_limit_at
+from flockmq_broker.api.runtime import cancel_and_wait, start_task, time_limit_at
 from flockmq_broker.api.security import ManifestSignatureError
 from flockmq_broker.api.topics import classify, parse
 
 if TYPE_CHECKING:
     from flockmq.cli.connection.connect import Target
     from flockmq.cli.connection.device_client import DeviceClient
+    from flockmq_agent.fleet.settings.publishing import SentOrder
 
 _TOPICS: Final = (
     "flock/v1/+/status/+",
     f"flock/v1/+/device-setting/+/{STOP_SETTING}",
+    order_filter(),
     "flock/v1/+/resources/+",
 )
 """The resources come last, so that the retained values arrive before any of them."""
+AWAITED_S: Final = 0.5
+"""The interval at which the command prints whom it waits for, if that has changed. Healthy robots confirm sooner."""
 
 
 class Confirmations:
-    """What the robots of a site say about a stop, or about its end. It does no I/O."""
+    """What the robots of a site say about one stop or `go`. It does no I/O."""
 
-    def __init__(self, site: str, *, is_stop: bool) -> None:
-        self.site, self._is_stop = site, is_stop
+    def __init__(self, site: str, order_id: str, *, is_stop: bool) -> None:
+        self.site, self._order_id, self._is_stop = site, order_id, is_stop
+        self._order_ids = {order_id}
+        """The ids of the order, and of later ones that list it. A robot keeps only the newest."""
+        self._is_order_published = False
+        self._informed: set[str] = set()
+        """The devices whose last resources are an answer to the order."""
         self._members: dict[str, Member] = {}
         self._resources: dict[str, Resources] = {}
         self._stopped_alone: set[str] = set()
         """The devices that have a stop of their own, which `go` does not lift."""
 
     def update(self, topic: str, payload: bytes) -> None:
-        """Take a device's status, resources, or own value of the stop."""
+        """Take an order, or a device's status, resources, or own value of the stop."""
         ids, kind = parse(topic), classify(topic).name
         if ids.get("site") != self.site:
             return
-        device = ids["device"]
-        if kind == "resources":
+        device = ids.get("device", "")
+        if kind == "unconfirmed-setting":
+            self._note_order(payload)
+        elif kind == "resources":
             with suppress(PayloadInvalid):
                 if isinstance(resources := decode("resources", payload), Resources):
-                    self._resources[device] = resources
-                    # A removed device that has returned may not have published its status yet.
-                    self._members.setdefault(device, Member())
+                    self._note_resources(device, resources)
         elif kind == "device-setting":
             self._stopped_alone.discard(device)
             with suppress(SettingError, ManifestSignatureError):
@@ -77,8 +88,11 @@ class Confirmations:
 
     def is_complete(self) -> bool:
         """Return whether waiting would change nothing."""
-        live = (robot for robot in self._robots() if self._members[robot].state == "up")
-        return bool(self._resources) and all(map(self._has_answered, live))
+        return bool(self._resources) and not self.awaited()
+
+    def awaited(self) -> list[str]:
+        """Return the robots that have not answered yet."""
+        return [robot for robot in self._robots() if not self._has_answered(robot)]
 
     def confirmed(self) -> list[str]:
         """Return the robots whose motors have stopped; after `go`, those that no operator holds any more."""
@@ -89,14 +103,29 @@ class Confirmations:
 
     def without_agent(self) -> list[str]:
         """Return the rovers that have the stop, and have never had an agent that could have started their motors."""
-        resources = self._resources.items()
-        return sorted(
-            device for device, its in resources if its.awaits_first_agent and self._is_stop
-        )
+        informed = self._informed if self._is_stop else ()
+        return sorted(device for device in informed if self._resources[device].awaits_first_agent)
 
     def unconfirmed(self) -> dict[str, str]:
         """Return why each other robot has not confirmed, and what to do about it."""
         return {robot: why for robot in self._robots() if (why := self._why_unconfirmed(robot))}
+
+    def _note_order(self, payload: bytes) -> None:
+        with suppress(SettingError, ManifestSignatureError):
+            order = read_order(self.site, payload)
+            if self._order_id in {order.id, order.replaces, *order.seen}:
+                self._order_ids.add(order.id)
+                self._is_order_published = True
+
+    def _note_resources(self, device: str, resources: Resources) -> None:
+        self._resources[device] = resources
+        # A removed device that has returned may not have published its status yet.
+        self._members.setdefault(device, Member())
+        if resources.orders is None:  # 0.17.0 lists none, so any message after the order counts
+            is_informed = self._is_order_published
+        else:
+            is_informed = not self._order_ids.isdisjoint(resources.orders)
+        (self._informed.add if is_informed else self._informed.discard)(device)
 
     def _robots(self) -> list[str]:
         """Return the robots, and the devices whose release is too old to say whether they are."""
@@ -109,6 +138,8 @@ class Confirmations:
             return False
         if not is_supported(resources.release):
             return True
+        if robot not in self._informed:
+            return False
         if self._is_stop:
             return resources.stop == STOP_ON or resources.awaits_first_agent
         return robot in self._stopped_alone or _has_resumed(resources)
@@ -121,6 +152,8 @@ class Confirmations:
             release = printable(resources.release) or "0.1.0"
             too_old = f"its release {release} does not support this command; if it is a robot, stop it by hand"
             return too_old if self._is_stop else ""
+        if robot not in self._informed:
+            return _why_uninformed(is_stop=self._is_stop)
         if self._is_stop:
             return "" if self._has_answered(robot) else _why_not_stopped(resources)
         if robot in self._stopped_alone:
@@ -148,9 +181,15 @@ def _why_absent(robot: str, member: Member, *, is_stop: bool) -> str:
     return f"{why}; {do}; if it will not return, run `flockmq fleet remove {robot}`"
 
 
+def _why_uninformed(*, is_stop: bool) -> str:
+    if is_stop:
+        return "it may still be moving, so stop it by hand; `flockmq status` shows whether it has refused the stop"
+    return "it does not have this `go`; `flockmq status` shows whether it has refused it"
+
+
 def _why_not_stopped(resources: Resources) -> str:
     if resources.stop in {"", STOP_OFF}:
-        return "it may still be moving, so stop it by hand; `flockmq status` shows whether it has refused the stop"
+        return _why_uninformed(is_stop=True)
     if resources.commands:
         values = ", ".join(
             f"{each.value:g} on {printable(each.topic)}" for each in resources.commands
@@ -188,8 +227,8 @@ async def change_stop(target: Target, wait_s: float, *, is_stop: bool) -> None:
     try:
         async with connect(target) as client:
             await client.subscribe(*_TOPICS)
-            site, doubt = await _send_order(target, is_stop=is_stop)
-            answers = Confirmations(site, is_stop=is_stop)
+            site, order_id, doubt = await _send_order(target, is_stop=is_stop)
+            answers = Confirmations(site, order_id, is_stop=is_stop)
             until_s = asyncio.get_running_loop().time() + wait_s
             await _collect(client, answers, until_s)
     except NoDevice:
@@ -219,27 +258,37 @@ async def change_stop(target: Target, wait_s: float, *, is_stop: bool) -> None:
         )
 
 
-async def _send_order(target: Target, *, is_stop: bool) -> tuple[str, OutcomeUnknown | None]:
-    """Publish the order, and print the outcome. Return the site, and the error if the outcome is unknown."""
-    change = SettingChange(STOP_SETTING, "true" if is_stop else "null")
-    done = "set" if is_stop else "lifted"
-    try:
-        site = (await publish_setting(target, change)).site
-    except OutcomeUnknown as doubt:
-        print_line(f"warning: {doubt}")
-        print_line(f"the stop of site {doubt.site} may have been {done}; waiting for the robots")
-        return doubt.site, doubt
-    print_line(f"the stop of site {site} is {done}")
-    return site, None
+async def _send_order(target: Target, *, is_stop: bool) -> SentOrder:
+    """Publish the order, and print the outcome."""
+    order, done = await publish_order(target, is_stop=is_stop), "set" if is_stop else "lifted"
+    if order.doubt:
+        print_line(f"warning: {order.doubt}")
+        print_line(f"the stop of site {order.site} may have been {done}; waiting for the robots")
+    else:
+        print_line(f"the stop of site {order.site} is {done}")
+    return order
 
 
 async def _collect(client: DeviceClient, answers: Confirmations, until_s: float) -> None:
-    with suppress(TimeoutError):
-        async with time_limit_at(until_s):
-            async for message in client.messages:
-                answers.update(message.topic, message.payload)
-                if answers.is_complete():
-                    break
+    printing = start_task(_keep_printing_awaited(answers), "the list of awaited robots")
+    try:
+        with suppress(TimeoutError):
+            async with time_limit_at(until_s):
+                async for message in client.messages:
+                    answers.update(message.topic, message.payload)
+                    if answers.is_complete():
+                        break
+    finally:
+        await cancel_and_wait(printing)
+
+
+async def _keep_printing_awaited(answers: Confirmations) -> None:
+    printed: list[str] = []
+    while True:
+        await asyncio.sleep(AWAITED_S)
+        if (awaited := answers.awaited()) and awaited != printed:
+            print_line(f"still waiting for {', '.join(awaited)}")
+            printed = awaited
 
 
 def _print(answers: Confirmations, *, is_stop: bool) -> None:

@@ -102,6 +102,22 @@ class SimulatedSite:
         process, here = self._running[at]
         await process.spawn(here.node.publish("local/flockmq/remove", name.encode()))
 
+    async def confirm_stop(self, name):
+        """Report at a robot that its agent and its controller have stopped the motors."""
+        process, here = self._running[name]
+        for commands in [], ["local/speed"]:
+            report = json.dumps({"stopped": True, "commands": commands}).encode()
+            await process.spawn(here.node.publish("local/flockmq/motors", report))
+
+    async def problems(self, at):
+        """Return the problems of the fleet, as a device lists them."""
+        process, here = self._running[at]
+
+        async def read():
+            return [f"{each['device']}: {each['what']}" for each in here.report()["problems"]]
+
+        return await process.spawn(read())
+
     async def _start(self, name):
         linked = [a if b == name else b for a, b in self.links if name in (a, b)]
         config = {

@@ -4,12 +4,21 @@ from itertools import count
 
 import pytest
 
-from flockmq_agent.fleet.stop_signal.permit import LIFTED, NEW_BOARD, STOPPED_ALONE, Permit
+from flockmq_agent.contract.messages import Resources
+from flockmq_agent.fleet.stop_signal.permit import (
+    LIFTED,
+    NEW_BOARD,
+    STOPPED_ALONE,
+    SUSPENDED,
+    THAWED,
+    Permit,
+    is_robot_with_permit,
+)
 
 
-def started(**stored):
+def started(*, is_robot=True, **stored):
     ids = map(str, count())
-    permit = Permit(lambda: next(ids), **stored)
+    permit = Permit(lambda: next(ids), is_robot=is_robot, **stored)
     permit.follow_links(is_caught_up=True)
     return permit
 
@@ -38,9 +47,13 @@ def stop_and_lift(permit):
     permit.follow_stops(of_site=False, own=False)
 
 
+def freeze(permit):
+    permit.on_freeze(3)
+
+
 @pytest.mark.parametrize(
     "event",
-    [Permit.on_freeze, stop_and_lift, lambda permit: permit.follow_links(is_caught_up=False)],
+    [freeze, stop_and_lift, lambda permit: permit.follow_links(is_caught_up=False)],
     ids=["freeze", "stop", "new link"],
 )
 def test_grant_of_an_earlier_request_does_not_count(event):
@@ -108,3 +121,82 @@ def test_robot_whose_stop_is_lifted_names_the_step_that_it_waits_for():
     assert "its neighbours have no newer one" in permit.reasons["operator"]
     permit.follow_links(is_caught_up=True)
     assert "waiting for a device with a permit" in permit.reasons["operator"]
+
+
+def holder(**arguments):
+    permit = started(**arguments)
+    permit.on_go([permit.start], sent_at=permit.start)
+    return permit
+
+
+@pytest.mark.parametrize("is_robot", [False, True])
+def test_only_a_robot_keeps_its_permit_without_a_renewal(is_robot):
+    permit = holder(is_robot=is_robot)
+    permit.pass_time(59)
+    permit.renew()
+    permit.pass_time(59)
+    assert permit.may_grant
+    permit.pass_time(1)
+    assert permit.may_grant == is_robot
+
+
+def test_gateway_needs_both_a_renewal_and_a_grant_and_counts_its_minute_from_the_renewal():
+    permit = started(is_robot=False)
+    permit.on_grant(permit.request)
+    permit.renew()
+    permit.pass_time(50)
+    assert not permit.may_grant
+    permit.on_grant(permit.request)
+    assert permit.may_grant
+    permit.pass_time(10)
+    assert not permit.may_grant
+
+
+def test_frozen_robot_neither_moves_nor_grants_until_it_has_thawed():
+    permit = holder()
+    permit.on_freeze(59)
+    assert (permit.reasons, permit.may_grant) == ({"start": SUSPENDED}, False)
+    permit.on_thawed()
+    assert (permit.reasons, permit.may_grant) == ({}, True)
+    permit.on_freeze(59)
+    assert permit.is_suspended
+
+
+@pytest.mark.parametrize(
+    ("permit", "freezes_s"),
+    [(holder(), [60]), (holder(), [30, 30]), (started(), [3]), (holder(is_robot=False), [3])],
+    ids=["long", "repeated", "no permit", "gateway"],
+)
+def test_freeze_leaves_no_permit(permit, freezes_s):
+    for frozen_s in freezes_s:
+        permit.on_freeze(frozen_s)
+    permit.on_thawed()
+    assert (permit.reasons, permit.may_grant) == ({"start": THAWED}, False)
+
+
+def test_stop_ends_a_suspended_permit():
+    permit = holder()
+    freeze(permit)
+    stop_and_lift(permit)
+    permit.on_thawed()
+    assert not permit.is_held
+
+
+@pytest.mark.parametrize(
+    ("fields", "has_permit"),
+    [
+        ({}, True),
+        ({"stop_reasons": {"model": "it is dark", "motors": "NaN"}}, True),
+        # These two texts are those of 0.17.0.
+        ({"stop_reasons": {"start": "it is new, and no `go` has been sent with it present"}}, True),
+        ({"stop_reasons": {"operator": "an operator has stopped this robot alone"}}, True),
+        ({"stop": ""}, False),
+        ({"permit_request": "a"}, False),
+        ({"stop_reasons": {"start": SUSPENDED}}, False),
+        ({"stop_reasons": {"operator": LIFTED}}, False),
+    ],
+)
+def test_resources_show_whether_a_robot_has_a_permit(fields, has_permit):
+    assert (
+        is_robot_with_permit(Resources(1, 1, 1, None, 1, **{"stop": "off"} | fields)) == has_permit
+    )

@@ -107,18 +107,18 @@ async def test_lone_rover_names_its_wait_before_the_lost_devices(fleet):
     assert "desk: is lost" in others
 
 
-@pytest.mark.parametrize("has_confirmed", [False, True])
-async def test_lost_rover_that_has_not_confirmed_a_stop_comes_first(fleet, has_confirmed):
+@pytest.mark.parametrize("had_stop", [False, True])
+async def test_lost_rover_that_has_not_confirmed_the_newest_stop_comes_first(fleet, had_stop):
     unconfirmed = "r1: the stop is not confirmed"
-    if has_confirmed:
+    if had_stop:
         await order(fleet.device("desk"), STOP)
         await drive(fleet, 1, stopped=True)
     await fleet.kill("r1")
     await asyncio.sleep(30)
     assert unconfirmed not in problems(fleet)
-    await order(fleet.device("desk"), STOP)
+    await order(fleet.device("desk"), STOP)  # it may have had a `go` since any earlier stop
     await asyncio.sleep(1)
-    assert (problems(fleet)[0] != unconfirmed) == has_confirmed
+    assert problems(fleet)[0] == unconfirmed
 
 
 async def test_missing_input_is_named_as_soon_as_it_stops_the_motors():

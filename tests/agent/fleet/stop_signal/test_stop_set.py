@@ -4,7 +4,8 @@ from itertools import permutations
 
 import pytest
 
-from flockmq_agent.fleet.settings.stop_set import ORDERS_MAX, Order, StopSet, seen_with
+from flockmq_agent.contract.payloads.resources import ORDERS_MAX
+from flockmq_agent.fleet.settings.stop_set import Order, StopSet, seen_with
 
 
 def new(name, *known):

@@ -1,7 +1,8 @@
 """Robots move only while they may, and resume when they should, whatever happens to their fleet.
 
-The steps are orders, splits, brief contacts, boots, freezes, replaced and removed boards, and failing sensors. The
-clocks are wrong, and many steps follow each other without a pause. Nobody can then tell whether news has arrived, so
+The steps are orders, splits, brief contacts, boots, freezes, long waits, replaced and removed boards, and failing
+sensors. The clocks are wrong, and many steps follow each other without a pause.
+Nobody can then tell whether news has arrived, so
 the judge keeps two accounts. In the generous one, a `go` spreads at once, and a stop only in a quiet time. In the
 strict one, it is the other way round. No robot may ever move against the first, and after a quiet time each must move
 by the second.
@@ -27,9 +28,14 @@ STEPS = 20
 QUIET_S = 12
 PAUSES_S = 0, 0, 0.01, 0.1, 0.5, 1.5, QUIET_S, QUIET_S, QUIET_S
 LONG_FREEZE_S = 2.1
+MINUTE_S = 60
+"""The longest freeze that a robot's permit survives, and how long the camera's lasts without a robot."""
+HEARD_S = 6
+"""The camera hears of a robot's permit at least this often. The accounts differ from the minute by this margin."""
 CLOCK_ERRORS_S = 0, 0, 3_600, -3_600
 WEIGHTS = {
     "stop": 3, "go": 5, "split": 3, "contact": 2, "power": 4, "freeze": 2, "replace": 1, "remove": 1, "sensor": 1,
+    "linger": 1,
 }  # fmt: skip
 
 
@@ -40,6 +46,14 @@ class Account:
         self.stops = {name: set() for name in NAMES}
         self.lifted = {name: set() for name in NAMES}
         self.permits, self.blind, self.new = set(), set(), set(NAMES)
+        self.ends_s = {}
+        """When the permit of the camera ends, and that of each robot that is frozen."""
+
+    def follow_time(self, now_s, groups, lasts_s):
+        """End the permits whose time is over. A robot with a permit renews that of the camera in its group."""
+        if any(CAMERA in group and group & self.permits & ROBOTS for group in groups):
+            self.ends_s[CAMERA] = now_s + lasts_s
+        self.permits -= {name for name, end_s in self.ends_s.items() if now_s > end_s}
 
     def unstopped(self, names=NAMES):
         return {name for name in names if self.stops[name] <= self.lifted[name]}
@@ -52,6 +66,10 @@ class Account:
 
     def movers(self, unattended=frozenset()):
         return (self.unstopped(self.permits | unattended) & ROBOTS) - self.new - self.blind
+
+
+def now_s():
+    return asyncio.get_running_loop().time()
 
 
 def spread(told, groups):
@@ -99,6 +117,8 @@ class Trial:
             action = "power"
         self.story.append(f"{action} {name} {pause_s}")
         self._introduced = set()
+        groups = self._groups(self.running - self.frozen)
+        self.generous.follow_time(now_s(), groups, MINUTE_S + HEARD_S)
         await getattr(self, f"_{action}")(name)
         self._spread_at_once()
         await asyncio.sleep(pause_s)
@@ -133,6 +153,9 @@ class Trial:
         spread(self.generous.stops, groups)
         self.generous.spread_permits(groups)
         spread(self.strict.lifted, groups)
+        self.strict.follow_time(now_s(), groups, MINUTE_S - HEARD_S)
+        for name in ROBOTS - self.frozen:
+            self.strict.ends_s.pop(name, None)
         self.strict.spread_permits(groups)
         self.strict.new -= self._introduced
         self.generous.blind, self.strict.blind = set(self.site.blind), set(self.site.blind)
@@ -143,6 +166,9 @@ class Trial:
 
     async def _wait(self, _):
         pass
+
+    async def _linger(self, _):
+        await asyncio.sleep(MINUTE_S)
 
     async def _stop(self, at):
         stop = {len(self.story)}
@@ -155,11 +181,14 @@ class Trial:
         generous, strict = self.generous, self.strict
         generous.lifted[at] = generous.lifted[at] | strict.stops[at]
         generous.permits.add(at)
+        generous.ends_s[CAMERA] = now_s() + MINUTE_S * 2  # the `go` may reach it a minute late
         generous.new -= self.running
         self._spread_at_once()
         await self.site.order(at, GO)
         strict.lifted[at] = strict.lifted[at] | generous.stops[at]
         strict.permits |= strict.unstopped([at])
+        if at == CAMERA:
+            strict.ends_s[CAMERA] = now_s() + MINUTE_S - HEARD_S
         if self._is_quiet:
             groups = self._groups(self.running - self.frozen)
             self._introduced = next(group for group in groups if at in group)
@@ -187,11 +216,15 @@ class Trial:
 
     async def _freeze(self, name):
         self.frozen ^= {name}
-        self._end_permit(name)
+        if name == CAMERA:
+            self._end_permit(name)
         if name in self.frozen:
+            self.generous.ends_s[name] = now_s() + MINUTE_S
+            self.strict.ends_s.setdefault(name, now_s() + MINUTE_S - HEARD_S)
             self.site.freeze(name)
             await asyncio.sleep(LONG_FREEZE_S)
         else:
+            del self.generous.ends_s[name]
             self.site.thaw(name)
 
     async def _replace(self, name):
@@ -236,7 +269,12 @@ def test_robots_move_only_while_they_may_and_resume_when_they_should(seed):
 STORIES = {
     "two robots are off during a stop": (
         "power r2, power r3, stop r1, power r1, power camera, power r2, power r3", ""),
-    "a robot is frozen during a stop": ("split r3, freeze r3, stop r1, freeze r3", ""),
+    "a robot is frozen during a stop": ("freeze r3, stop r1, freeze r3", ""),
+    "a robot is out of range and frozen for long during a stop": (
+        "split r3, freeze r3, stop r1, linger r1, freeze r3", ""),
+    "a robot is out of range and frozen briefly": ("split r3, freeze r3, freeze r3", "r1 r2 r3"),
+    "a robot is switched on long after the last was switched off": (
+        "power r2, power r3, power r1, linger r1, power r1", ""),
     "a robot continues after a freeze": ("freeze r2, freeze r2", "r1 r2 r3"),
     "a robot restarts beside a camera": ("power r2, power r3, power r1, power r1", "r1"),
     "a board is replaced": ("replace r2, power r2, power r2", "r1 r3"),

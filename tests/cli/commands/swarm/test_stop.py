@@ -10,11 +10,14 @@ import pytest
 
 from flockmq.cli.apps.swarm.template import create_swarm
 from flockmq.cli.board.update_trial import signs_in
-from flockmq.cli.commands.swarm.stop import Confirmations
+from flockmq.cli.commands.swarm.stop import Confirmations, change_stop
+from flockmq.cli.connection.connect import Target
 from flockmq.testing import LocalFleet, LocalSwarm, until
+from flockmq.version import version
 from flockmq_agent.contract.local_topics import MOTORS_TOPIC, STOP_TOPIC
 from flockmq_agent.core.reports.activity import VARIABLE, read_activity
 from flockmq_agent.fleet.activity.part import ActivityPart
+from flockmq_agent.fleet.settings.stop_set import order_topic, read_order
 from tests.agent.fleet.stop_signal.robots import order
 from tests.cli.apps.swarm.live import own_swarm
 from tests.features.hall.commands.robots import curve_settings
@@ -23,6 +26,9 @@ from tests.support.program import run_cli
 
 POSE = "flock/v1/farm/sensor/{}/pose"
 SPEED = {"topic": "speed", "value": 0.2}
+USAGE = {
+    "cpu_percent": 1, "rss_mb": 1, "loop_lag_ms": 1, "temperature_c": None, "at_ms": 1, "release": version(),
+}  # fmt: skip
 STOPPED = {"operator": "an operator has stopped the swarm"}
 
 
@@ -51,9 +57,10 @@ async def test_rovers_stop_stay_stopped_and_go_on(folder):
         for rover in swarm.names:
             await until_speed(rover, bool)
         swarm.cut("r2")
-        done = await operate(swarm.device("r1"), "stop")
+        await until(lambda: swarm.device("r1").world.snapshot().members["r2"].state == "lost", "r2")
+        done = await operate(swarm.device("r1"), "stop", within_s=5)
         assert done.code and "not confirmed by r2" in done.err
-        assert "stopped: r1\nr2 has not confirmed: it is lost" in done.out
+        assert "still waiting for r2\nstopped: r1\nr2 has not confirmed: it is lost" in done.out
         await until_speed("r1", lambda speed: speed == 0)
         await swarm.heal()
         await until_speed("r2", lambda speed: speed == 0)
@@ -136,8 +143,7 @@ async def test_stop_without_a_rover_fails():
 
 def answers_of(*, is_stop, state="up", kind=None, **resources):
     """Return the confirmations after the status and any resources of a device `a`, beside a fixed camera."""
-    answers = Confirmations("farm", is_stop=is_stop)
-    usage = {"cpu_percent": 1, "rss_mb": 1, "loop_lag_ms": 1, "temperature_c": None, "at_ms": 1}
+    answers = Confirmations("farm", "order", is_stop=is_stop)
     status = {
         "state": "up",
         "incarnation": 1,
@@ -149,10 +155,10 @@ def answers_of(*, is_stop, state="up", kind=None, **resources):
         "farm/status/a": status | {"state": state} | (kind or {}),
         "farm/status/camera": status,
         "town/status/b": status,
-        "farm/resources/camera": usage | {"release": "0.16.0"},
+        "farm/resources/camera": USAGE,
     }
     if resources:
-        messages["farm/resources/a"] = usage | {"release": "0.16.0"} | resources
+        messages["farm/resources/a"] = USAGE | {"orders": ["order"]} | resources
     for topic, value in messages.items():
         assert not answers.is_complete() or topic == "farm/resources/a"
         answers.update(f"flock/v1/{topic}", json.dumps(value).encode())
@@ -182,8 +188,12 @@ def answers_of(*, is_stop, state="up", kind=None, **resources):
         ),
         ({"is_stop": False, "stop": "unheard"}, "is still stopped", False),
         ({"is_stop": True}, "does not answer", False),
-        ({"is_stop": True, "state": "down"}, "it is down, and may be a robot", True),
-        ({"is_stop": True, "state": "lost", "kind": {"robot": True}}, "fleet remove a", True),
+        ({"is_stop": True, "state": "down"}, "it is down, and may be a robot", False),
+        ({"is_stop": True, "state": "lost", "kind": {"robot": True}}, "fleet remove a", False),
+        ({"is_stop": True, "state": "lost", "stop": "on"}, "", True),
+        ({"is_stop": True, "stop": "on", "orders": ["earlier"]}, "may still be moving", False),
+        ({"is_stop": True, "stop": "on", "orders": []}, "may still be moving", False),
+        ({"is_stop": False, "stop": "off", "orders": ["earlier"]}, "does not have this", False),
         ({"is_stop": True, "state": "lost", "kind": {"robot": False}}, "", True),
         ({"is_stop": True, "kind": {"robot": False}}, "", True),
         ({"is_stop": True, "state": "lost", "kind": {"removed": True}}, "", True),
@@ -197,6 +207,39 @@ def test_each_device_that_may_be_a_rover_must_confirm(case, why, is_complete):
     assert list(answers.unconfirmed()) == (["a"] if why else [])
     assert why in answers.unconfirmed().get("a", "")
     assert answers.is_complete() == is_complete
+    assert answers.awaited() == ([] if is_complete else ["a"])
+
+
+def stop_order(*seen):
+    """Return the id, the topic and the payload of a stop."""
+    manifest = {"site": "farm", "name": "flockmq-stop", "counter": 1, "made_ms": 1, "value": True}
+    payload = json.dumps({"manifest": manifest | {"seen": seen}}).encode()
+    order_id = read_order("farm", payload).id
+    return order_id, order_topic("farm", order_id), payload
+
+
+def is_confirmed_by(answers, **resources):
+    payload = json.dumps(USAGE | {"stop": "on"} | resources).encode()
+    answers.update("flock/v1/farm/resources/a", payload)
+    return answers.confirmed() == ["a"]
+
+
+@pytest.mark.parametrize("seen", ["order", "other"])
+def test_confirmation_of_another_stop_counts_only_if_that_has_followed_the_order(seen):
+    answers = Confirmations("farm", "order", is_stop=True)
+    other_id, topic, payload = stop_order(seen)
+    for each in payload, b"", b"[]":
+        answers.update(topic, each)
+    assert is_confirmed_by(answers, orders=[other_id]) == (seen == "order")
+
+
+def test_confirmation_that_lists_no_orders_counts_only_after_the_order():
+    order_id, *message = stop_order()
+    answers = Confirmations("farm", order_id, is_stop=True)
+    assert not is_confirmed_by(answers)
+    answers.update(*message)
+    assert not answers.confirmed()
+    assert is_confirmed_by(answers)
 
 
 @pytest.mark.slow
@@ -266,6 +309,20 @@ async def test_rover_that_was_stopped_alone_is_told_what_lifts_that_stop(folder)
         advice = shlex.split(done.out.split("`")[-2])[1:]
         assert (await asyncio.to_thread(run_cli, *advice, "-p", r1.port)).code == 0
         assert "resumed: r1" in (await operate(r1, "go")).out
+
+
+@pytest.mark.slow
+async def test_command_waits_for_a_lost_rover_which_confirms_when_it_returns(folder, capsys):
+    async with LocalFleet() as fleet:
+        r1 = await fleet.add_device({"device": "r1", "swarm": str(folder)})
+        await fleet.add_device({"device": "r2", "swarm": str(folder)})
+        fleet.cut("r2")
+        await until(lambda: r1.world.snapshot().members["r2"].state == "lost", "the loss")
+        command = asyncio.create_task(change_stop(Target("127.0.0.1", r1.port), 60, is_stop=True))
+        await until(lambda: "still waiting for r2" in capsys.readouterr().out, "the awaited rover")
+        await fleet.heal()
+        await command
+        assert "lost" not in capsys.readouterr().out
 
 
 @pytest.mark.slow
