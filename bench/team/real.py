@@ -1,6 +1,6 @@
 """Times a team of real processes in a lab. This process simulates the field.
 
-The work is that of the last release's `deploy/team`, from the repository's history: five rovers collect named samples.
+The work is that of `deploy/team` in 0.16.0, from the repository's history: five rovers collect named samples.
 So the figures of releases can be compared, whatever becomes of the guide's team.
 """
 
@@ -29,13 +29,15 @@ from bench.swarm.roles import SITE
 from bench.team.folder import load
 from flockmq.cli.apps.demo.fleet.identities import DESK, identity_of, make_fleet
 from flockmq.cli.apps.swarm.shared_simulator import PORT_VARIABLE
-from sim.devices.releases import COMMITS, LAST
+from sim.devices.releases import COMMITS
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 __all__ = ["measure"]
 
+RELEASE: Final = "0.16.0"
+"""The last release whose team collects named samples."""
 ROVERS: Final = 5
 START_S: Final = 60.0
 SIMULATOR_PORT: Final = 7000
@@ -62,11 +64,11 @@ class _TimedField:
 
 
 def _released_folder(parent: Path, system: str) -> Path:
-    """Return the team's folder of the last release: with that release's `rover_control`, or else with today's agent."""
-    command = ["git", "archive", COMMITS[LAST], "deploy/team", "agent/rover_control.py"]
+    """Return the team's folder of `RELEASE`: with that release's `rover_control`, or else with today's agent."""
+    command = ["git", "archive", COMMITS[RELEASE], "deploy/team", "agent/rover_control.py"]
     archive = subprocess.run(command, cwd=SOURCE, capture_output=True, check=False)
     if archive.returncode:
-        raise BenchFailed(f"the team of {LAST} needs the history of the repository")
+        raise BenchFailed(f"the team of {RELEASE} needs the history of the repository")
     unpack(archive.stdout, parent)
     folder = parent / "deploy" / "team"
     if system == "released":

@@ -3,10 +3,13 @@
 import asyncio
 import json
 import sys
+import time
 import tomllib
 from contextlib import asynccontextmanager
 
-from tests.support.program import started
+import flockmq
+from flockmq_broker.base.runtime import wall_clock
+from tests.support.program import output_of, started
 from tests.support.releases import environment
 
 OLD_DEVICE = """
@@ -35,3 +38,22 @@ async def old_device(release, folder, tables, beside):
         port, source = (await asyncio.to_thread(process.stdout.readline)).split()
         assert source.startswith(str(folder))
         yield int(port)
+
+
+def boot_at(unix_s, monkeypatch):
+    """Let devices of this process start as after a boot at a time, with a synchronised clock."""
+    time_ns, since_s = time.time_ns, time.time() - unix_s
+    monkeypatch.setattr(time, "time_ns", lambda: time_ns() - round(since_s * 1e9))
+    monkeypatch.setattr(time, "time", lambda: time.time_ns() / 1e9)
+    monkeypatch.setattr(wall_clock, "machine_boot", lambda: "a later boot")
+    monkeypatch.setattr(wall_clock, "is_synchronised", lambda: True)
+    monkeypatch.setattr(wall_clock, "hardware_ms", lambda: None)
+
+
+def link(r1, r2):
+    r2.node.dial(flockmq.Neighbour("r1", "127.0.0.1", r1.node.link_port))
+
+
+def stop_reasons(port):
+    shown = output_of("sub", "-p", port, "-C", 1, "local/flockmq/stop")
+    return json.loads(shown[shown.index("{") : shown.rindex("}") + 1])

@@ -292,6 +292,12 @@ def test_device_toml_of_release_0_16_0_has_the_same_meaning():
     assert (command.safe, command.watched) == (False, False)
 
 
+def test_device_toml_of_release_0_17_0_has_the_same_meaning():
+    config = load(DATA / "release-0.17.0" / "device.toml")
+    assert (config.floor.drives_sideways, config.floor.ignores("age_s")) == (True, True)
+    assert config.model.options["inputs"]["places"]["unsearched_s"] == 600
+
+
 def test_mappings_of_release_0_6_0_give_the_same_places():
     messages = {
         "tags-status": "up",
@@ -331,6 +337,7 @@ def manual_of(release, folder):
         ("0.14.0", 54),
         ("0.15.0", 54),
         ("0.16.0", 64),
+        ("0.17.0", 68),
     ],
 )
 def test_files_of_the_manual_are_accepted(release, files, tmp_path):

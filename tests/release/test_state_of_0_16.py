@@ -7,17 +7,15 @@
 """
 
 import asyncio
-import json
-import time
 
 import aiomqtt
 import pytest
 
 import flockmq
 from bench.common.archives import unpack
-from flockmq_broker.base.runtime import wall_clock
+from tests.release.old_devices import boot_at, link, stop_reasons
 from tests.support.paths import DATA
-from tests.support.program import device, output_of, poll_until, run_cli
+from tests.support.program import device, poll_until, run_cli
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow
@@ -35,18 +33,9 @@ def folders(tmp_path):
 @pytest.fixture
 async def rovers(folders, monkeypatch):
     """Both rovers, which have booted a minute after their end, so that nothing has expired. They are not linked."""
-    time_ns, since_s = time.time_ns, time.time() - KILLED_S - 60
-    monkeypatch.setattr(time, "time_ns", lambda: time_ns() - round(since_s * 1e9))
-    monkeypatch.setattr(time, "time", lambda: time.time_ns() / 1e9)
-    monkeypatch.setattr(wall_clock, "machine_boot", lambda: "a later boot")
-    monkeypatch.setattr(wall_clock, "is_synchronised", lambda: True)
-    monkeypatch.setattr(wall_clock, "hardware_ms", lambda: None)
+    boot_at(KILLED_S + 60, monkeypatch)
     async with flockmq.Device(folders / "r1.toml") as r1, flockmq.Device(folders / "r2.toml") as r2:
         yield r1, r2
-
-
-def link(r1, r2):
-    r2.node.dial(flockmq.Neighbour("r1", "127.0.0.1", r1.node.link_port))
 
 
 async def test_message_of_a_script_reaches_the_rover_that_was_off(rovers):
@@ -68,11 +57,6 @@ async def test_removal_takes_an_obstacle_off_the_map_of_the_rover_that_was_off(r
     await until(lambda: samples(r2) == [30, 40], "both samples")
     link(r1, r2)
     await until(lambda: samples(r1) == samples(r2) == [40], "only the remaining sample")
-
-
-def stop_reasons(port):
-    shown = output_of("sub", "-p", port, "-C", 1, "local/flockmq/stop")
-    return json.loads(shown[shown.index("{") : shown.rindex("}") + 1])
 
 
 def test_rover_that_has_driven_needs_no_first_go(folders):

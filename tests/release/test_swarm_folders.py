@@ -58,24 +58,18 @@ def car(tmp_path):
     """The folder that "Steer by the camera" of the release leads to, without its videos and pilot."""
     folder = folder_of_release(tmp_path)
     page = git("show", f"{COMMITS[LAST]}:docs/guide/steer.md").decode()
-    hardware, functions, test = re.findall(r"(?s)```python\n(.*?)```", page)
-    settings, options = re.findall(r"(?s)```toml\n(.*?)```", page)
+    hardware, agent, test = re.findall(r"(?s)```python\n(.*?)```", page)
+    (settings,) = re.findall(r"(?s)```toml\n(.*?)```", page)
     for file in *folder.glob("drive-*"), folder / "cases.toml":
         file.unlink()
     for name, text in {
         "stick.txt": "",
         "hardware.py": hardware,
         "test_swarm.py": test,
-        "drive-1.toml": options,
+        "agent.py": agent,
         "rover.toml": (folder / "rover.toml").read_text().partition("[floor]")[0] + settings,
     }.items():
         (folder / name).write_text(text)
-    agent = folder / "agent.py"
-    edit(agent, "STEP_S = 0.5", "STEP_S = 0.05")
-    edit(agent, "            repeat(report_rocks, mqtt, control),\n", "")
-    for function in functions.strip().split("\n\n\n"):
-        head = function.partition("(")[0]
-        edit(agent, re.search(rf"(?s){head}\(.*?(?=\n\n\n)", agent.read_text())[0], function)
     return folder
 
 
