@@ -11,6 +11,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 LOCAL: Final = "local/flockmq/"
+REFUSED_TOPIC: Final = f"{LOCAL}refused"
+_STATE: Final = tuple(f"{LOCAL}{kind}/" for kind in ("obstacle", "count", "set", "table"))
+"""The prefixes of the operations that change the fleet's state. Other requests, such as a release, must not be late."""
 
 
 class Message(NamedTuple):
@@ -87,7 +90,10 @@ class Report:
         if isinstance(payload, str):
             payload = payload.encode()
         data = bytes(payload) if isinstance(payload, bytes | bytearray) else _to_json(payload)
-        self._add(topic, data, retain=retain, is_momentary=not (retain or topic.startswith(LOCAL)))
+        is_value = retain and not topic.startswith((LOCAL, f"{self._readings}/"))
+        self._add(
+            topic, data, retain=retain, is_momentary=not (is_value or topic.startswith(_STATE))
+        )
 
     def _add(self, topic: str, payload: bytes = b"", **options: bool) -> None:
         if not topic or "+" in topic or "#" in topic:

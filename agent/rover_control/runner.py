@@ -30,8 +30,9 @@ from rover_control.errors import UsageError
 from rover_control.motors import MOTORS_TOPIC, STOP_TOPIC, Motors
 from rover_control.process import Bell, Process, start_thread
 from rover_control.reads import Reads
-from rover_control.report import Message, Report
+from rover_control.report import REFUSED_TOPIC, Message, Report
 from rover_control.result import Result
+from rover_control.send_queue import CONFIRMED_TOPIC, SendQueue
 from rover_control.steps import Steps
 from rover_control.supervisor import supervise
 
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
 DEVICE_TOPIC: Final = "local/flockmq/device"
-REFUSED_TOPIC: Final = "local/flockmq/refused"
 HEARTBEAT: Final = Message("local/flockmq/agent/driver/heartbeat", is_momentary=True)
 RESTARTING: Final = Message("local/flockmq/agent/driver/restarting")
 """Tells the device that the connection closes on purpose."""
@@ -189,16 +189,18 @@ class Runner:
         self._newest: deque[tuple[bytes, float]] = deque(maxlen=1)
         """The result that waits for `act`, and when it arrived."""
         self._has_result = Bell()
-        self._unsent: list[Message] = []
-        """The reports of the present step. No method is called without a connection, so each adds one at most."""
-        self._unsent_lock = threading.Lock()
+        self._queue = SendQueue(lambda text: self._notices.append((text, "")))
         self._notices: deque[tuple[str, str]] = deque(maxlen=NOTICES_MAX)
         """The arguments for `Process.warn` that the connection's thread has left."""
         self._heartbeat_at_s = self._healthy_until_s = -math.inf
 
     def run(self) -> None:
         """Run until the process ends."""
-        supervise(self._keep_connected, self._process, self._motors, self._reads)
+        try:
+            supervise(self._keep_connected, self._process, self._motors, self._reads)
+        finally:
+            if loss := self._queue.finish():
+                self._process.warn(loss)
         # A signal has ended the agent. That is not a crash, unless a watchdog has sent it.
         if self._is_connected.is_set() and time.monotonic() < self._healthy_until_s:
             self._device.connection.close(RESTARTING)
@@ -221,6 +223,7 @@ class Runner:
                     finally:
                         self._motors.on_disconnect()
                         self._is_connected.clear()
+                        self._queue.disconnect()
             except OSError as error:
                 time.sleep(RECONNECT_S)
                 if not self._process.ends:
@@ -243,6 +246,9 @@ class Runner:
                         self._newest.append((message.payload, motors.note_result()))
                 elif topic == STOP_TOPIC:
                     motors.on_signal(message.payload)
+                    self._queue.on_signal()
+                elif topic == CONFIRMED_TOPIC:
+                    self._queue.on_answer(message.payload)
                 elif topic == REFUSED_TOPIC:
                     self._on_refusal(message.payload)
                 elif topic == DEVICE_TOPIC and not self._is_connected.is_set():
@@ -262,9 +268,10 @@ class Runner:
         readings = f"flock/v1/{site}/sensor/{name}"
         # The device attributes reports to the agent whose heartbeat has come on the same connection.
         connection.send([] if self._hangs() else [HEARTBEAT])
-        with self._unsent_lock:
-            self._drop_momentary()
-            self._device = _Device(connection, readings, device.get("pose", "pose"))
+        if confirms := bool(device.get("confirms")):
+            connection.subscribe(CONFIRMED_TOPIC)
+        self._queue.connect(connection.send, confirms=confirms)
+        self._device = _Device(connection, readings, device.get("pose", "pose"))
         self._is_connected.set()
         return results
 
@@ -286,19 +293,11 @@ class Runner:
 
     def add(self, report: Report) -> None:
         """Keep a report for the next `flush`."""
-        with self._unsent_lock:
-            self._unsent += report.messages
+        self._queue.add(report.messages)
 
     def flush(self) -> None:
-        """Send the reports in one write. Without a connection, keep what is not momentary for the next one."""
-        with self._unsent_lock:
-            if self._unsent and self._device.connection.send(self._unsent):
-                self._unsent = []
-            else:
-                self._drop_momentary()
-
-    def _drop_momentary(self) -> None:
-        self._unsent = [message for message in self._unsent if not message.is_momentary]
+        """Send the reports in one write."""
+        self._queue.flush()
 
     def end_step(self, report: Report) -> None:
         """Send the pose with all that is due, and print the notices."""

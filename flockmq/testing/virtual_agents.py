@@ -197,16 +197,16 @@ def _connect_to_port(rover: str, port: int) -> Connection:
 
 
 class _LockstepConnection(Connection):
-    def _wait_for_data(self, timeout_s: float) -> bool:
+    def _wait(self, timeout_s: float) -> int:
         thread = current_thread()
         assert thread is not None
-        scheduler, descriptor = thread.program.scheduler, self._socket.fileno()
+        scheduler, descriptor = thread.program.scheduler, self._selector.fileno()
         scheduler.call(partial(scheduler.loop.add_reader, descriptor, thread.wake))
         try:
             thread.wait(timeout_s)
         finally:
             scheduler.call(partial(scheduler.loop.remove_reader, descriptor))
-        return super()._wait_for_data(0)
+        return super()._wait(0)
 
 
 class _Surroundings:

@@ -56,6 +56,8 @@ MOTORS_CAUSE: Final = "motors"
 """The cause in the status while the agent says why the motors do not follow the model. Never on that topic."""
 MOTORS_TOPIC: Final = "local/flockmq/motors"
 """The agent's answer to the stop signal: whether it has stopped the motors, and what they follow."""
+CONFIRMED_TOPIC: Final = "local/flockmq/confirmed"
+"""The device's answers to the batches of an agent's operations."""
 LABELS_TOPIC: Final = "local/flockmq/labels"
 """The labels that the device knows, and who taught them. Built only for a client that subscribes to exactly this topic.
 """

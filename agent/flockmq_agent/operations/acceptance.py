@@ -3,6 +3,8 @@
 Such an operation undoes only what was written before it was accepted. A write is known to be earlier if the device had
 already seen it then, whatever the clocks say, or if its stamp is no later than the acceptance. All other writes stay.
 
+An operation that has waited in its agent, or in a socket, counts as accepted when it was made (`batches.py`).
+
 The clock of a booting board lags until its first link. So the time of the acceptance is the fleet's time when the
 operation is applied, less the wait, which the machine's uptime measures. After a reboot the wait is unknown. The
 clock's reading at the acceptance is used instead, which errs towards keeping data.
@@ -16,15 +18,28 @@ beginning, so all missed writes up to its end stay. This module does no I/O.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from flockmq_agent.world.crdt.resets import Mark  # noqa: TC001 - msgspec reads the annotation
-from flockmq_broker.api.node import CLOCK_STEP_MS, Uptime, is_step, may_have_rebooted, wall_ms_of
+from flockmq_broker.api.node import (
+    CLOCK_STEP_MS,
+    LOGICAL_BITS,
+    Uptime,
+    is_backdated,
+    is_step,
+    may_have_rebooted,
+    wall_ms_of,
+)
+
+if TYPE_CHECKING:
+    from flockmq_broker.api.node import RetainedEntry
 
 BRIEF_WAIT_MS: Final = 20_000
 """The longest wait whose additions a counter's `set` may remove. It allows for two waits and a restart between them."""
+_ROUNDING: Final = 2 << LOGICAL_BITS
+"""The error of a measured clock step, as a difference of stamps: two clocks are read in whole milliseconds."""
 
 
 class SeenWrites(msgspec.Struct, frozen=True, array_like=True):
@@ -34,6 +49,8 @@ class SeenWrites(msgspec.Struct, frozen=True, array_like=True):
     """By writer: the newest stamp of its records, the number of its addition to a set, or the clock of its `set`."""
     additions: tuple[Mark, ...] = ()
     """The other devices' additions to a counter."""
+    is_late: bool = False
+    """Whether the operation has arrived late. Only its own queue's writes are then known to precede it."""
 
     def includes(self, writer: str, version: int) -> bool:
         """Return whether the device had seen this write."""
@@ -60,7 +77,7 @@ class Acceptance:
     step_ms: int
     """How far the device's clock has stepped since."""
     is_recent: bool
-    """Whether the wait is known to have lasted at most BRIEF_WAIT_MS."""
+    """Whether the wait is known to have lasted at most BRIEF_WAIT_MS, and to have begun on this device."""
     lagging_waits_ms: tuple[range, ...]
     """The span of the wait on each neighbour's clock that was behind."""
     is_in_doubt: bool
@@ -89,7 +106,7 @@ class Acceptance:
         step_ms = elapsed_ms - waited_ms if is_step(abs(elapsed_ms - waited_ms)) else 0
         at_ms = then.fleet_ms + step_ms
         is_measured = not (has_rebooted and clock_may_lag)
-        is_recent = is_measured and waited_ms <= BRIEF_WAIT_MS
+        is_recent = is_measured and waited_ms <= BRIEF_WAIT_MS and not seen.is_late
         waits_ms = tuple(
             range(at_ms - lag_ms if is_measured else 0, now.fleet_ms - lag_ms + CLOCK_STEP_MS)
             for lag_ms in lags_ms
@@ -102,3 +119,16 @@ class Acceptance:
         return written_ms <= self.at_ms and not any(
             written_ms in wait for wait in self.lagging_waits_ms
         )
+
+    def may_replace(self, entry: RetainedEntry | None, device: str) -> bool:
+        """Return whether the last write or removal of a retained value precedes this operation of `device`."""
+        if entry is None or self.seen.includes(entry.origin, entry.clock):
+            return True
+        if entry.origin != device:
+            return self.follows(entry.clock)
+        if is_backdated(entry.clock):  # an operation further ahead in the queue has written it
+            return True
+        # A client may retain a record directly, in the millisecond of the operation, so the time alone cannot decide.
+        before_step = entry.clock - (self.step_ms << LOGICAL_BITS) - _ROUNDING
+        was_restamped = self.step_ms > 0 and self.seen.includes(device, before_step)
+        return was_restamped or self.follows(entry.clock + _ROUNDING)

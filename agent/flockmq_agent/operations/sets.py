@@ -11,7 +11,8 @@ An empty set gives up its place in a device's quota. A removed element may still
 added it, so each device drops such elements once the set is empty. When no replica has any, each may be deleted.
 
 An operation that has waited leaves later additions alone (`acceptance.py`). A dot has no time, but it is no later than
-the stamp of its device's replica. If that replica has changed during the wait, the order is unknown, and the dot stays.
+the stamp of the first replica in which this device has seen it. If that is from the wait, the order is unknown, and the
+dot stays.
 """
 
 # ruff: noqa: D102 - `StateWriter` documents the overridden methods
@@ -33,7 +34,7 @@ from flockmq_agent.world.crdt.orset import Dot, OrSet
 from flockmq_agent.world.kinds.sets import KIND, Sets, prune_context, to_task_set
 from flockmq_agent.world.state.writer_quotas import CLASS_QUOTAS
 from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.runtime import get_logger, store_newest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -50,6 +51,8 @@ RANDOM_BITS: Final = 14
 replica would give two additions the same dot. The bits above them keep replicas roughly in the order of their age."""
 DELETED_MAX: Final = 1_024
 """Deleted replicas after which a device takes a new number anyway. Each number enlarges its other replicas."""
+STAMPS_MAX: Final = 1_024
+"""Replicas for whose dots the stamps are kept, and own additions whose time is. An estimate."""
 _QUOTA: Final = CLASS_QUOTAS["task"]
 
 
@@ -74,6 +77,10 @@ class SharedSets(StateWriter):
         """By the id of a set: the clock and content of the newest own message, until the world has it."""
         self._costs: dict[str, int] = {}
         """By set: the memory that this device's replica takes in every world. The one that changed last is last."""
+        self._first_stamps: dict[tuple[str, str], dict[Dot, int]] = {}
+        """By set and other device: for each addition of that device, the stamp of the first replica that had it."""
+        self._own_stamps: dict[tuple[str, Dot], int] = {}
+        """By set and dot: the stamps of this device's latest additions that have not waited."""
 
     def listens(self) -> Listeners:
         return {"task": self._on_replica}
@@ -104,6 +111,9 @@ class SharedSets(StateWriter):
         # A later dot stays beside the new one, since a removal may be next in the queue.
         whole = OrSet({**whole.elements, element: added | (present - replaced)}, whole.context)
         self._publish(name, whole, added | replaced)
+        for dot in () if accepted else added:
+            stamp = self._local_device.node.clock()
+            store_newest(self._own_stamps, (id_for(name), dot), stamp, STAMPS_MAX)
 
     def remove(self, name: str, element: str, accepted: Acceptance | None = None) -> None:
         """Remove an element if it is present."""
@@ -126,7 +136,16 @@ class SharedSets(StateWriter):
 
     def _precedes(self, key: str, dot: Dot, accepted: Acceptance) -> bool:
         device = dot[0].partition(":")[0]
-        if device == self._local_device.device or accepted.seen.includes(*dot):
+        if accepted.seen.includes(*dot):
+            return True
+        if (
+            device == self._local_device.device
+        ):  # another client may have overtaken a late operation
+            stamp = self._own_stamps.get((key, dot), 0) if accepted.seen.is_late else 0
+            return not stamp or accepted.seen.includes(device, stamp) or accepted.follows(stamp)
+        if (stamp := self._first_stamps.get((key, device), {}).get(dot, 0)) and accepted.follows(
+            stamp
+        ):
             return True
         # The dot may have come in a third device's replica, ahead of that of its own device.
         replica = self._sets.replicas.replica(key, device) or OrSet()
@@ -154,14 +173,21 @@ class SharedSets(StateWriter):
             self._costs.pop(name, None)
             if payload := self._local_device.node.retained_value(message.topic):
                 self._costs[name] = _QUOTA.cost(payload)
-        elif (
-            not (message.rebuild or self._local_device.node.has_stopped)
-            and sum(self._costs.values()) > _QUOTA.safe_bytes / 2
-        ):
-            self._drop_removed(
-                message.topic.rpartition("/")[2]
-            )  # the place may be needed before the next check
+        else:
+            device, key = message.topic.split("/")[-2:]
+            self._note_stamps(key, device, message.clock)
+            if (
+                not (message.rebuild or self._local_device.node.has_stopped)
+                and sum(self._costs.values()) > _QUOTA.safe_bytes / 2
+            ):
+                self._drop_removed(key)  # the place may be needed before the next check
         self.repair()
+
+    def _note_stamps(self, key: str, device: str, stamp: int) -> None:
+        replica = self._sets.replicas.replica(key, device) or OrSet()
+        before = self._first_stamps.get((key, device), {})
+        stamps = {dot: before.get(dot, stamp) for dots in replica.elements.values() for dot in dots}
+        store_newest(self._first_stamps, (key, device), stamps, STAMPS_MAX)
 
     def repair(self) -> None:
         """Publish the changes that a superseded replica had, and that no retained replica has."""

@@ -28,10 +28,8 @@ from flockmq_agent.world.kinds.tables import KIND, RecordToPut
 from flockmq_agent.world.views.failed_records import last_measured_property
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import (
-    LOGICAL_BITS,
     RETAINED_RECORDS_BYTES_MAX,
     RETAINED_RECORDS_MAX,
-    is_backdated,
     with_expiry,
 )
 
@@ -48,8 +46,6 @@ SLICE_PAUSE_S: Final = 0.001
 full tables in five seconds. Slices of 32 records save a fifth of that time, but double the obstacles' delay."""
 CLEARINGS_MAX: Final = 16
 """Clearings that may be under way. Each holds a copy of its table's index, of up to 0.4 MB."""
-_ROUNDING: Final = 2 << LOGICAL_BITS
-"""The error of a measured clock step, as a difference of stamps: two clocks are read in whole milliseconds."""
 
 
 class _Clearing(NamedTuple):
@@ -171,27 +167,14 @@ class SharedTables(StateWriter):
     def _write(
         self, topic: str, record: bytes, accepted: Acceptance | None, properties: bytes = b""
     ) -> None:
-        if accepted is not None and not self._may_replace(topic, accepted):
+        ingress, device = self._node.ingress, self._node.device
+        if accepted and not accepted.may_replace(ingress.retained_entry(topic), device):
             return
         written_ms = 0 if accepted is None else accepted.at_ms
         self._node.effects.publish(
             topic, record, retained=True, properties=properties, written_ms=written_ms
         )
         self.feed.follow(topic)
-
-    def _may_replace(self, topic: str, accepted: Acceptance) -> bool:
-        """Return whether the last write or removal of a record precedes an operation that has waited."""
-        entry, seen = self._node.ingress.retained_entry(topic), accepted.seen
-        if entry is None or seen.includes(entry.origin, entry.clock):
-            return True
-        if entry.origin != self._local_device.device:
-            return accepted.follows(entry.clock)
-        if is_backdated(entry.clock):  # an operation further ahead in the queue has written it
-            return True
-        # A client may retain a record directly, in the millisecond of the operation, so the time alone cannot decide.
-        before_step = entry.clock - (accepted.step_ms << LOGICAL_BITS) - _ROUNDING
-        was_restamped = accepted.step_ms > 0 and seen.includes(entry.origin, before_step)
-        return was_restamped or accepted.follows(entry.clock + _ROUNDING)
 
     def _topic(self, table: str, key: str) -> str:
         return f"{self.feed.prefix}{table}/{key}"

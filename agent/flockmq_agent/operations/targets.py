@@ -34,6 +34,7 @@ from flockmq_broker.api.topics import topic_names
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.operations.acceptance import Acceptance
     from flockmq_agent.operations.tables import SharedTables
     from flockmq_agent.world.floor.view import Floor
 
@@ -73,24 +74,24 @@ class TargetOperations(Part):
     def runs(self) -> PartTasks:
         return {"outdated landmarks": self._keep_deleting_outdated}
 
-    def remove(self, name: str) -> bool:
+    def remove(self, name: str, late: Acceptance | None = None) -> bool:
         """Remove a remembered object. Return False if the name means something else, or a reported obstacle too."""
         floor, object_id, landmark = self._find(name)
         if landmark is None or is_person_or_robot(landmark.kind, floor.bodies):
             return False
         if object_id in floor.landmarks:
             for twin in [twin for twin, senior in floor.same_as.items() if senior == object_id]:
-                self._remove(twin, self._landmarks.stored[twin][0])
-            self._remove(object_id, landmark)
+                self._remove(twin, self._landmarks.stored[twin][0], late)
+            self._remove(object_id, landmark, late)
         elif self._landmarks.removed.get(object_id) is None:
             if landmark.kind not in floor.targets.kinds or not is_object_id(name):
                 return False
-            self._remove(object_id, landmark)  # its track's detections so far must not count
+            self._remove(object_id, landmark, late)  # its track's detections so far must not count
         return is_object_id(name) and all(
             observed.track.object != object_id for observed in floor.untracked
         )
 
-    def dismiss(self, name: str) -> None:
+    def dismiss(self, name: str, late: Acceptance | None = None) -> None:
         """Dismiss an object's class at its place, for all robots. Raises OperationRefused."""
         floor, object_id, landmark = self._find(name)
         if landmark is None:
@@ -115,7 +116,7 @@ class TargetOperations(Part):
         }
         record = landmark.with_neighbours(sorted(others - {object_id}))
         tables = cast("SharedTables", self._parts.require(HasWriters).writers["table"])
-        tables.put(DISMISSALS, object_id, RecordToPut(encode(record)))
+        tables.put(DISMISSALS, object_id, RecordToPut(encode(record)), late)
 
     def _find(self, name: str) -> tuple[Floor, str, Landmark | None]:
         """Return the floor, the id and the place of what a name means, even if it has been removed."""
@@ -126,10 +127,14 @@ class TargetOperations(Part):
         object_id = object_named(name, floor, self._local_device.device)
         return floor, object_id, floor.place_of(object_id)
 
-    def _remove(self, object_id: str, landmark: Landmark) -> None:
+    def _remove(self, object_id: str, landmark: Landmark, late: Acceptance | None) -> None:
+        if late and landmark.seen_ms > late.at_ms:
+            return
         if object_id in self._landmarks.stored:
-            self._local_device.publish_effect(self._topic(object_id), b"")
-        at_ms = self._local_device.now_ms()
+            self._local_device.node.effects.publish(
+                self._topic(object_id), b"", retained=True, written_ms=late.at_ms if late else 0
+            )
+        at_ms = late.at_ms if late else self._local_device.now_ms()
         self._landmarks.removed.add(Removal(object_id, landmark, at_ms, time.monotonic_ns()))
         value = msgspec.json.encode((self._count, object_id, landmark, at_ms))
         self._local_device.node.stored_values.set(f"{_STORED}{self._count % STORED_MAX}", value)

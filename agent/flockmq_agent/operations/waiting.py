@@ -125,7 +125,9 @@ class WaitingOperations:
             return topic.removeprefix(self._site_prefix).rpartition("/")[0] in self._outdated
         return topic.startswith(PREFIX) and topic.removeprefix(PREFIX) in self._outdated
 
-    def enqueue(self, operation: Operation, payload: bytes, seen: SeenWrites) -> None:
+    def enqueue(
+        self, operation: Operation, payload: bytes, seen: SeenWrites, age_ms: int = 0
+    ) -> None:
         """Queue an operation, and store it with this turn.
 
         Raises:
@@ -138,11 +140,15 @@ class WaitingOperations:
                 raise Refused(reason)
             raise OperationRefused(reason, "send them at QoS 1, or once the device has caught up")
         self._number += 1
-        clocks, until_s = self._read_clocks(), time.monotonic() + CATCH_UP_S
+        clocks, until_s = self._read_clocks(age_ms), time.monotonic() + CATCH_UP_S
         stored = _StoredOperation(operation.topic, payload, operation.by, time.time(), clocks, seen)
         self._node.operation_values.set(f"{_STORED}{self._number}", msgspec.msgpack.encode(stored))
         self._append(_WaitingOperation(self._number, operation, payload, clocks, seen, until_s))
         self.start()
+
+    def backdate(self, age_ms: int, seen: SeenWrites) -> Acceptance:
+        """Date a late operation that does not have to wait."""
+        return self._date(self._read_clocks(age_ms), seen)
 
     def outcome_of(self, operation: Operation) -> asyncio.Future[None] | None:
         """Return a future for the effect or refusal of an operation; None unless the operation is waiting.
@@ -193,8 +199,14 @@ class WaitingOperations:
                 _WaitingOperation(number, operation, stored.payload, clocks, stored.seen, until_s)
             )
 
-    def _read_clocks(self) -> ClockReading:
-        return ClockReading(self._local_device.now_ms(), self._boot, uptime_ms())
+    def _read_clocks(self, ago_ms: int = 0) -> ClockReading:
+        fleet_ms = max(self._local_device.now_ms() - ago_ms, 1)
+        return ClockReading(fleet_ms, self._boot, uptime_ms() - ago_ms)
+
+    def _date(self, then: ClockReading, seen: SeenWrites) -> Acceptance:
+        state = self._node.clock_state
+        lags_ms = state.neighbour_lags_ms(within_ms=BRIEF_WAIT_MS)
+        return Acceptance.of(then, self._read_clocks(), seen, lags_ms, clock_may_lag=state.may_lag)
 
     def _append(self, pending: _WaitingOperation) -> None:
         self._queues.setdefault(pending.operation.subject, deque()).append(pending)
@@ -227,12 +239,9 @@ class WaitingOperations:
         return self._is_stopping or time.monotonic() >= pending.until_s or not self._must_wait()
 
     async def _apply_slice(self, queue: deque[_WaitingOperation]) -> None:
-        lags_ms = self._node.clock_state.neighbour_lags_ms(within_ms=BRIEF_WAIT_MS)
         for _ in range(min(SLICE_OPERATIONS, len(queue))):
-            pending, may_lag = queue[0], self._node.clock_state.may_lag
-            accepted = Acceptance.of(
-                pending.clocks, self._read_clocks(), pending.seen, lags_ms, clock_may_lag=may_lag
-            )
+            pending = queue[0]
+            accepted = self._date(pending.clocks, pending.seen)
             try:
                 if (completion := self._apply(pending.operation, accepted)) is not None:
                     await asyncio.shield(completion)

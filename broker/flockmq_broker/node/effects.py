@@ -61,6 +61,12 @@ class Effects:
         self._commits.sync_with_next_write()
 
     @property
+    def are_written(self) -> bool:
+        """Whether the effects of all finished turns would survive a kill. A power cut may still undo them."""
+        commits = self._commits
+        return commits.is_stored and not (commits.is_stalled or commits.unfinished_turn)
+
+    @property
     def delays_clients(self) -> bool:
         """Whether acknowledgements are late, because the mesh is full or the disk is slow."""
         return self._commits.is_slow or not self._mesh.has_room_for_clients(reliable=True)

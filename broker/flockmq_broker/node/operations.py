@@ -62,6 +62,13 @@ class Operations:
 
         Each heartbeat and each change of the subscriptions causes a call. The filters lack `$share/` and `$past/`.
         The topic is empty at the end of a connection without heartbeats, which may be an agent's second one."""
+        self.on_value: Callable[[str, bytes, str, Callable[[int], int]], int] = _publish_value
+        """Decides about a value that a client retains at QoS 0, since an agent may be resending it.
+
+        It gets the topic, the payload, the sender, and a function that publishes the value with an earlier time in
+        milliseconds, or with 0 for now. It returns that function's result, or 0 if it has not called it."""
+        self.on_drop: Callable[[str], None] = lambda _: None
+        """Called with the sender of an operation or a retained value at QoS 0 for which the node was too busy."""
         self.unfinished: Future[None] | None = None
         """The most recent operation, if it did not finish during its publish; otherwise None."""
         self._request_sync = request_sync
@@ -113,3 +120,9 @@ class Operations:
         )
         self._problems.report(str(rejection))
         raise rejection
+
+
+def _publish_value(
+    _topic: str, _payload: bytes, _sender: str, publish: Callable[[int], int]
+) -> int:
+    return publish(0)

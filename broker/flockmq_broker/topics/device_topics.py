@@ -28,7 +28,7 @@ _READING: Final = re.compile(r"flock/v1/[a-z0-9-]{1,32}/sensor/([^/]+)/([^/]+)")
 _ANSWERS: Final = re.compile(
     r"local/flockmq/(device|node|status|world|versions|settings|labels|released|removed|taught|explained"
     r"|readers|refused|obstacles|agents|catch-up|stop|picture|jpeg|camera|clock|gap|newest|operator-keys"
-    r"|start|inputs|(floor|setting|label)/.*|(count|set)/[^/]*)"
+    r"|start|inputs|confirmed|(floor|setting|label)/.*|(count|set)/[^/]*)"
 )
 
 

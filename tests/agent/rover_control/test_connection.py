@@ -1,7 +1,10 @@
 """The connection of `run`, with a socket in place of a device."""
 
 import contextlib
+import re
 import socket
+import threading
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -53,3 +56,58 @@ def test_device_that_does_not_read_blocks_nobody_and_fills_no_memory(ends, monke
     monkeypatch.setattr(module, "UNSENT_BYTES_MAX", 100_000)
     assert not all(connection.send([Message("a", bytes(100_000))]) for _ in range(1000))
     assert not connection.is_open()
+
+
+def frame(number, topic="camera"):
+    return Message(topic, bytes([number]) * 900_000, is_momentary=True)
+
+
+def read_until(ends, last):
+    """Let the device read, while the agent only receives. Return the bytes, and what the agent has received."""
+    connection, device = ends
+    data, received, until_s = bytearray(), [], time.monotonic() + DEADLINE_S
+    device.setblocking(False)
+    while not data.endswith(last):
+        assert time.monotonic() < until_s
+        received += connection.receive(0)[0]
+        with contextlib.suppress(BlockingIOError):
+            data += device.recv(2**20)
+    return data, received
+
+
+def test_slow_device_gets_the_newest_frame_and_all_else_without_a_further_step(ends):
+    connection, _ = ends
+    for number in range(100, 160):
+        assert connection.send([frame(number), Message("log", b"<%d>" % number, is_momentary=True)])
+    data, received = read_until(ends, b"<159>")
+    assert len(data) < 15_000_000
+    assert frame(159).payload in data
+    assert re.findall(rb"<(\d+)>", data) == [b"%d" % number for number in range(100, 160)]
+    assert b"frames were skipped" in received[0].payload
+
+
+def test_frames_on_ever_new_topics_are_dropped_at_the_limit(ends):
+    connection, _ = ends
+    assert all(connection.send([frame(number, f"camera/{number}")]) for number in range(60))
+    connection.send([Message("log", b"end")])
+    data, _ = read_until(ends, b"end")
+    assert len(data) < 2 * module.UNSENT_BYTES_MAX
+    assert b"camera/59" in data
+
+
+def test_waiting_receiver_writes_what_another_thread_has_left(ends):
+    connection, device = ends
+
+    def receive():
+        with contextlib.suppress(OSError):
+            while True:
+                connection.receive(3600)
+
+    threading.Thread(target=receive, daemon=True).start()
+    connection.send(
+        [*(frame(number, f"camera/{number}") for number in range(12)), Message("a", b"end")]
+    )
+    device.settimeout(DEADLINE_S)
+    data = b""
+    while not data.endswith(b"end"):
+        data = data[-3:] + device.recv(2**20)

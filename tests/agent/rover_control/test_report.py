@@ -49,7 +49,7 @@ async def test_device_carries_out_each_operation():
         assert [each["id"] for each in json.loads(await value("local/flockmq/obstacles"))] == ["7"]
 
 
-def test_only_readings_scans_and_plain_messages_are_momentary():
+def test_only_changes_of_state_and_retained_values_are_lasting():
     report = Report("readings")
     report.reading("battery", percent=80)
     report.scan("lidar", iter([{"kind": "tree", "x": 1, "y": 2}]), frame="self")
@@ -58,10 +58,13 @@ def test_only_readings_scans_and_plain_messages_are_momentary():
         {"objects": [{"kind": "tree", "x": 1, "y": 2}], "frame": "self"},
         {"on": True},
     ]
+    report.publish("local/flockmq/scan/lidar", [])
+    report.publish("local/flockmq/release")
+    report.publish("readings/battery", {"percent": 80}, retain=True)
     report.publish("local/flockmq/table/holes/clear")
     report.publish("door", b"\0", retain=True)
     report.add_to_count("loads")
-    assert [message.is_momentary for message in report.messages] == [True] * 3 + [False] * 3
+    assert [message.is_momentary for message in report.messages] == [True] * 6 + [False] * 3
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ import pytest
 
 from flockmq.testing import LocalFleet
 from flockmq_agent.world.floor.places import place_id
+from tests.agent.rover_control.driver import Driver
 from tests.features.floor_tracker.rovers import Yard
 from tests.features.floor_tracker.team import rows
 from tests.features.hall.commands.robots import controller
@@ -50,6 +51,27 @@ async def test_late_frames_of_any_rover_do_not_restore_a_target(is_cut_off):
         await yard.run(0.2)
         await fleet.heal()
         await yard.run(4, no_targets(yard))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_found_again", [False, True])
+async def test_late_removal_spares_a_target_that_was_found_after_it(is_found_again):
+    async with LocalFleet() as fleet:
+        yard = Yard(fleet, (1, 0), misses=0)
+        await yard.add("r1", 0, 0, 0)
+        await fleet.add_device({"device": "a"})
+        await yard.run(3)
+        [target] = yard.targets("r1")
+        await (driver := Driver(fleet)).connect()
+        driver.hang()
+        await driver.do(("remove_obstacle", target))
+        if is_found_again:
+            await yard["r1"].remove_obstacle(target)
+        await yard.run(3)
+        await yard.look_away("r1")
+        await driver.resume()
+        await driver.close()
+        assert (len(yard.targets("r1")), driver.kept) == (is_found_again, 0)
 
 
 @pytest.mark.slow

@@ -18,6 +18,7 @@ from flockmq_agent.contract.operations import (
     read_free_form,
     read_number,
     read_struct,
+    read_typed,
 )
 from flockmq_agent.contract.typed_names import read_name
 from flockmq_agent.world.kinds import sets
@@ -36,6 +37,25 @@ _MEMBER_LEVELS: Final = {"devices": 1, "agents": 2}
 
 class _Heartbeat(Struct):
     timeout_s: Annotated[float, Meta(ge=1, le=AGENT_TIMEOUT_S_MAX)] = AGENT_TIMEOUT_S
+
+
+_Number = Annotated[int, Meta(ge=0, le=2**53)]
+_Age = Annotated[int, Meta(ge=0, le=365 * 86_400_000)]
+
+
+class Batch(Struct, frozen=True):
+    """The message that precedes some operations of an agent's send queue (`operations/batches.py`)."""
+
+    queue: Annotated[str, Meta(pattern="^[0-9a-z]+$", max_length=32)]
+    """The id of the queue."""
+    round: _Number
+    number: _Number
+    now_ms: _Number
+    """The time of the agent's monotonic clock."""
+    messages: tuple[tuple[_Number, _Number, _Age], ...] = ()
+    """For each: its number, the CRC-32 of its topic and payload, and its age in milliseconds."""
+    dropped: _Number = 0
+    """How many messages the queue has ever dropped."""
 
 
 def _read_heartbeat(text: str) -> float | WithWarning:
@@ -97,6 +117,7 @@ KIND: Final = SharedKind(
         "goodbye": Form(_read_goodbye),
         "restarting": Form(lambda _: None),
         "crashed": Form(_read_crash, "the reason as text"),
+        "batch": Form(lambda text: read_typed(text, Batch), "only the batches of rover_control"),
     },
     paths=Paths("alive", _FORMS, _split_path, _find),
 )
