@@ -1,6 +1,7 @@
 """An ambiguous key never starts a robot, drops no detection, and can be ignored in device.toml."""
 
 import asyncio
+import json
 import re
 import tomllib
 from itertools import count
@@ -10,7 +11,7 @@ import pytest
 from flockmq.testing import LocalFleet, until
 from sim.driving.geometry import Box
 from tests.features.floor_tracker.devices import places, thing
-from tests.features.hall.commands.vehicles import Vehicle, add_camera, repeat
+from tests.features.hall.commands.vehicles import WALLS, Vehicle, add_camera, repeat
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 FAR = thing("person", 18, 0)
@@ -143,3 +144,23 @@ async def test_detection_with_two_possible_frames_holds_a_robot(scan):
         robot = await start(fleet, scan, {})
         assert await robot.limit_after(2) == 0
         await until(lambda: remedies(robot.device), "the problem")
+
+
+async def test_report_of_the_last_release_is_safe_for_commands_and_lenient_for_zones():
+    """Only for 0.17.0: its report has both interpretations of an ambiguous key."""
+    covers = {"outline": WALLS.corners}
+    report = {"frame": "map", "ttl_ms": 2_000, "period_ms": 200, "is_partial": True}
+    report["ambiguity"] = {"key": "age_s", "covers": covers}
+    async with LocalFleet() as fleet:
+        zones = {"press": Box(17, -1, 19, 1).corners}
+        desk = await fleet.add_device({"device": "desk", "floor": {"zones": zones}})
+        robot = await start(fleet, None, {})
+        await fleet.add("old")
+        for _ in range(15):
+            topic = "flock/v1/home/tracks/old/top"
+            await fleet["old"].publish(topic, json.dumps(report), qos=0)
+            await asyncio.sleep(0.2)
+        assert desk.world.floor("map").zones["press"].count() == 0
+        assert robot.limit == 0
+        assert "old/top sends the ambiguous key" in robot.why
+        assert remedies(robot.device) == ['ambiguous_keys = { age_s = "ignore" }']
