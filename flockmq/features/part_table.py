@@ -52,6 +52,7 @@ FEATURE_PARTS: Final = {
             "flockmq.features.hall.lost_objects:LostObjectsPart",
             lambda context: context.config.keeps_lost_robots,
         ),
+        PartSpec("last poses", "flockmq.features.hall.last_poses:LastPosesPart"),
         PartSpec(
             "commands",
             "flockmq.features.hall.commands:CommandsPart",

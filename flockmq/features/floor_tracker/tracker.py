@@ -274,7 +274,7 @@ class FloorTracker:
         x, y = track.filter.x, track.filter.y
         devices = {
             device
-            for device, _, report, _, _ in self._witnesses
+            for device, _, report, *_ in self._witnesses
             if device != self._device
             and report.covers
             and not report.covers.is_nominal

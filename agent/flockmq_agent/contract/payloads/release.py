@@ -17,6 +17,15 @@ class ReleaseAnswer(msgspec.Struct, frozen=True):
     kept: tuple[str, ...] = ()
     """The lost objects that it still remembers, such as `a robot at (30.0, 2.0)`."""
     kept_count: int = 0
+    forgotten: str = ""
+    """If the robot is lost: its last pose, which the fleet now forgets, such as `(30.0, 2.0)`. It was not called."""
+
+    @property
+    def text(self) -> str:
+        """What the release has done."""
+        if self.forgotten:
+            return f"{self.device} is lost; the other robots no longer avoid its last position, {self.forgotten}"
+        return f"{self.device} is released; it still stops for whatever is detected"
 
     @property
     def kept_text(self) -> str:

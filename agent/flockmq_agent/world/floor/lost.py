@@ -30,6 +30,10 @@ A robot whose model decides without a safe command keeps only the *bodies* of ot
 them. Such a body stands at its last position until its robot reports again or the place is seen empty, and is then
 forgotten at once. A detection does not end it, since that track would not be remembered in its turn.
 
+The fleet shares where lost robots are (`last_poses.py`), so a body may also come from another device, or be ended by
+one. A body that a detection stands for, or that was released for this device alone, is only *hidden*: it stops no
+robot, but the fleet still hears if its place is seen empty.
+
 Unlike the rest of the world, this memory depends on which messages one device has received, and in which order. Its
 only clock is the time of the newest report.
 """
@@ -46,7 +50,7 @@ import msgspec
 from msgspec.structs import replace
 
 from flockmq_agent.contract.limits import TRACK_REPORTS_MAX
-from flockmq_agent.contract.payloads.floor import KINDS_MAX, Track
+from flockmq_agent.contract.payloads.floor import KINDS_MAX, NO_STAMP, Stamp, Track
 from flockmq_agent.world.floor.cautious import (
     SAME_PLACE_M,
     CautiousObject,
@@ -72,7 +76,7 @@ from flockmq_broker.api.runtime import store_newest
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-    from flockmq_agent.contract.payloads.floor import Point, Unplaced
+    from flockmq_agent.contract.payloads.floor import LastPose, Point, Unplaced
 
 EMPTY_NS: Final = 1_000_000_000
 """How long a lost object's place must look empty before robots may go on: as long as a missed track counts."""
@@ -123,6 +127,13 @@ class LostTrack(msgspec.Struct, frozen=True, omit_defaults=True):
     """The observers that covered the object's place, but did not detect it."""
     is_doubted: bool = False
     """Whether the object no longer stops robots, and its place is only possibly occupied. Files use this name."""
+    stamp: Stamp = NO_STAMP
+    """For a robot's body: the stamp of its pose. Releases up to 0.17.0 store none."""
+
+    @property
+    def is_body(self) -> bool:
+        """Whether the track is a robot's body, as its own pose has reported it."""
+        return self.sensor == POSE_REPORT
 
     @property
     def has_stood(self) -> bool:
@@ -164,6 +175,8 @@ class _Lost:
     """When the object is forgotten, if its tracker has discarded it as a false detection or has merged it."""
     empty: dict[str, tuple[int, Observing]] = field(default_factory=dict)
     """For each reliable observer: since when it has seen the object's place empty, and its last such report."""
+    is_hidden: bool = False
+    """Whether it is a body that is kept only until its place is seen empty."""
 
     @classmethod
     def of(cls, history: TrackHistory, others: Others) -> _Lost:
@@ -176,9 +189,26 @@ class _Lost:
         reports = _SUSTAINED if history.is_sustained else 1
         track = (_standing(last) if history.speed_max_mps < STANDING_MPS else last).track
         stored = LostTrack(
-            report.frame, last.device, last.sensor, track, outside_m, reports, *others[:2]
-        )
+            report.frame, last.device, last.sensor, track, outside_m, reports, *others[:2],
+            stamp=history.observer.stamp,
+        )  # fmt: skip
         return cls(stored, last, place, others)
+
+    @classmethod
+    def restored(cls, stored: LostTrack, at_ns: int) -> _Lost:
+        last = ObservedTrack(
+            stored.device, stored.sensor, stored.observer, stored.track, at_ns, at_ns
+        )
+        others = Others(stored.seen_by, stored.missed_by).after_failure()
+        return cls(stored, last, detected_place(stored.track), others, hold_ended_ns=at_ns)
+
+    def is_at(self, pose: LastPose) -> bool:
+        """Return whether the object has the id of a robot, and is at that robot's last pose."""
+        return (
+            self.stored.track.object == pose.track.object
+            and self.stored.frame == pose.frame
+            and math.dist(self.place, pose.track.position) <= SAME_PLACE_M
+        )
 
 
 class LostObjects:
@@ -190,6 +220,9 @@ class LostObjects:
         miss_ns: How long a place stays possibly occupied although it looks empty; 0 if detectors are trusted.
         age_ns: How long a scan is evidence; 0 if trackers are trusted. A hold lasts at least as long.
         only_bodies: Whether to keep nothing but the bodies of robots.
+
+    Attributes:
+        on_seen_empty: Takes the name of a lost robot whose place has been seen empty.
     """
 
     def __init__(
@@ -202,6 +235,7 @@ class LostObjects:
         only_bodies: bool = False,
     ) -> None:
         self.only_bodies = only_bodies
+        self.on_seen_empty: Callable[[str], None] = lambda _: None
         self._hold_ns = max(EMPTY_NS, age_ns)
         self._device, self._decider, self._miss_ns = device, decider, miss_ns
         self._evidence_ns = age_ns and max(EMPTY_NS, age_ns + UNREPORTED_NS)
@@ -211,6 +245,8 @@ class LostObjects:
         self._detected: dict[str, set[str]] = {}
         """By observer: the kinds that it has detected since this device's start, until they number KINDS_MAX."""
         self._lost: list[_Lost] = []
+        self._now_ns = 0
+        """The time of the newest report."""
         self._expiry_ns = math.inf
         """A lower bound for the time of the next time-out of any lost object."""
         self._by_frame: dict[str, Remembered] | None = None
@@ -221,7 +257,7 @@ class LostObjects:
         """Return, by frame, the lost objects that still stop a robot and the possibly occupied places."""
         if self._by_frame is None:
             frames: dict[str, list[_Lost]] = {}
-            for lost in self._lost:
+            for lost in self._shown():
                 frames.setdefault(lost.stored.frame, []).append(lost)
             self._by_frame = {
                 frame: _remembered(frame, losts, only_bodies=self.only_bodies)
@@ -231,13 +267,13 @@ class LostObjects:
 
     def failed(self) -> list[LostTrack]:
         """Return the lost tracks whose observers have failed."""
-        return [lost.stored for lost in self._lost if lost.has_failed]
+        return [lost.stored for lost in self._shown() if lost.has_failed]
 
     def nearby(self) -> list[LostTrack]:
         """Return the nearby tracks to save for a restart: established ones, and those lost by working observers."""
         lost = [
             lost.stored
-            for lost in self._lost
+            for lost in self._shown()
             if not (lost.has_failed or lost.discarded_ns) and self._is_near(lost)
         ]
         history = [
@@ -251,24 +287,53 @@ class LostObjects:
 
     def restore(self, tracks: Iterable[LostTrack], now_ns: int) -> None:
         """Restore the lost tracks saved before a restart. Their observers count as failed until they report."""
+        self._now_ns = now_ns
         for stored in tracks:
-            if self.only_bodies and stored.sensor != POSE_REPORT:
+            if self.only_bodies and not stored.is_body:
                 continue
-            last = ObservedTrack(
-                stored.device, stored.sensor, stored.observer, stored.track, now_ns, now_ns
-            )
-            others = Others(stored.seen_by, stored.missed_by).after_failure()
-            self._add(
-                _Lost(stored, last, detected_place(stored.track), others, hold_ended_ns=now_ns)
-            )
+            self._add(_Lost.restored(stored, now_ns))
+
+    def set_last_pose(self, pose: LastPose, *, is_hidden: bool) -> None:
+        """Put a robot's body at the last pose that the fleet knows, or forget it if that pose has ended."""
+        bodies = self._bodies_of(pose.robot)
+        self._forget(bodies)
+        at_place = [lost for lost in self._lost + bodies if lost.is_at(pose)]
+        if pose.has_ended:
+            self._forget(at_place)  # detections that have taken the robot's id
+            return
+        same = next((lost for lost in at_place if lost in bodies), None)
+        missed_by = frozenset(pose.missed_by)
+        seen_by = same.stored.seen_by - missed_by if same else frozenset()
+        stored = LostTrack(
+            pose.frame, pose.robot, POSE_REPORT, pose.track, SAME_PLACE_M, _SUSTAINED, seen_by, missed_by,
+            stamp=pose.stamp,
+        )  # fmt: skip
+        body = _Lost.restored(stored, same.last.at_ns if same else self._now_ns)
+        body.last = replace(body.last, further_fields=same.last.further_fields if same else None)
+        body.is_hidden = is_hidden
+        self._add(body)
+
+    def missed_by(self, robot: str) -> set[str]:
+        """Return the observers that had overlooked a lost robot."""
+        return {name for lost in self._bodies_of(robot) for name in lost.stored.missed_by}
+
+    def blocking(self) -> list[LostTrack]:
+        """Return the lost tracks of failed observers that an input or a rule reads."""
+        return [lost.stored for lost in self._read() if lost.has_failed]
 
     def lasting(self) -> list[LostTrack]:
         """Return the lost tracks that have no time-out."""
-        return [lost.stored for lost in self._lost if self._end_ns(lost) == math.inf]
+        return [lost.stored for lost in self._read() if self._end_ns(lost) == math.inf]
 
-    def release(self, is_checked: Callable[[LostTrack], bool]) -> None:
-        """Forget the lost objects whose places an operator has checked."""
-        self._forget([lost for lost in self._lost if is_checked(lost.stored)])
+    def release(self, is_checked: Callable[[LostTrack], bool]) -> set[str]:
+        """Forget the lost objects whose places an operator has checked. Return the robots among them."""
+        checked = [lost for lost in self._lost if is_checked(lost.stored)]
+        self._forget([lost for lost in checked if not lost.stored.is_body])
+        bodies = [lost for lost in checked if lost.stored.is_body]
+        for body in bodies:
+            self._hide(body)
+        robots = {body.stored.device for body in bodies}
+        return {robot for robot in robots if set(self._bodies_of(robot)) <= set(bodies)}
 
     def on_silence(self, name: str) -> None:
         """Note that an observer's report has expired."""
@@ -279,6 +344,7 @@ class LostObjects:
     def on_report(self, observer: Observing, patch: Patch) -> Patch:
         """Update the lost objects with a report. Return its index entry, plus the positions tracks jumped from."""
         name, report = observer.name, observer.report
+        self._now_ns = max(self._now_ns, observer.published_ns)
         earlier = self._histories.patches.get(name)
         before = earlier.observer if earlier else None
         self._unplaced.pop(name, None)
@@ -294,7 +360,12 @@ class LostObjects:
             self._keep_previous_place(history, observer)
         if self._lost:
             concerned = self._concerned(name, patch.extent)
-            self._forget([lost for lost in concerned if not self._stays(lost, observer, before)])
+            ended = [lost for lost in concerned if not self._stays(lost, observer, before)]
+            self._forget(ended)
+            # Only its own report ends a body otherwise.
+            for lost in ended if observer.sensor != POSE_REPORT else ():
+                if lost.stored.is_body and not self._bodies_of(lost.stored.device):
+                    self.on_seen_empty(lost.stored.device)
         if observer.published_ns >= self._expiry_ns:
             self._expire(observer.published_ns)
         return step.patch
@@ -322,7 +393,9 @@ class LostObjects:
         lost = _Lost.of(history, others.after_failure() if has_failed else others)
         lost.has_failed = has_failed
         if self._is_found(lost, lost.others.seen_by, lost.last.at_ns):
-            return
+            if not lost.stored.is_body:
+                return
+            lost.is_hidden = True
         if is_discarded:
             lost.discarded_ns = history.detected_ns + self._evidence_ns
         if has_vanished and before:
@@ -346,12 +419,17 @@ class LostObjects:
     def _stays(self, lost: _Lost, observer: Observing, before: Observing | None) -> bool:
         """Update a lost object with a report, and return whether it is still remembered."""
         name, stored = observer.name, lost.stored
-        if self.only_bodies and name == lost.last.observer:
-            return False
+        is_next_pose = stored.is_body and name == lost.last.observer
         if observer.report.frame != stored.frame:
-            return True
-        if self._is_found(lost, [name], observer.published_ns):
-            return False
+            return not is_next_pose
+        if is_next_pose:
+            has_same_body = any(each.kind == stored.track.kind for each in observer.report.tracks)
+            if self.only_bodies or lost.is_hidden or not has_same_body:
+                return False
+        if not lost.is_hidden and self._is_found(lost, [name], observer.published_ns):
+            if is_next_pose or not stored.is_body:
+                return False
+            self._hide(lost)
         if name == lost.last.observer and lost.has_failed and self._has_moved_on(observer, lost):
             lost.has_failed, self._expiry_ns, self._by_frame = False, 0, None
         since_ns, seen_empty_in = lost.empty.pop(name, (0, None))
@@ -423,7 +501,7 @@ class LostObjects:
             if is_unreliable and lost.has_failed and stored.reports >= _SUSTAINED:
                 return False
         # A robot's kind comes from its own `body`, so a sensor may have another word for it.
-        kind = None if stored.sensor == POSE_REPORT else stored.track.kind
+        kind = None if stored.is_body else stored.track.kind
         return self._sees(observer, lost) and not self._histories.has_track_at(
             name, lost.place, kind
         )
@@ -434,7 +512,7 @@ class LostObjects:
         A robot's kind comes from its own `body`, and may be one that no sensor detects. So an observer that lists no
         kinds must have detected that kind before.
         """
-        if stored.sensor == POSE_REPORT and not observer.kinds:
+        if stored.is_body and not observer.kinds:
             return stored.track.kind in self._detected.get(observer.name, ())
         return observer.detects(stored.track.kind)
 
@@ -456,6 +534,20 @@ class LostObjects:
         )
 
     # The list
+
+    def _shown(self) -> Iterator[_Lost]:
+        return (lost for lost in self._lost if not lost.is_hidden)
+
+    def _read(self) -> Iterator[_Lost]:
+        """Yield the shown objects, less the fleet's bodies of a kind that this device does not read."""
+        shown = self._shown()
+        return (lost for lost in shown if not lost.stored.is_body or self._decider.takes(lost.last))
+
+    def _bodies_of(self, robot: str) -> list[_Lost]:
+        return [lost for lost in self._lost if lost.stored.is_body and lost.stored.device == robot]
+
+    def _hide(self, body: _Lost) -> None:
+        body.is_hidden, self._by_frame = True, None
 
     def _is_near(self, lost: _Lost) -> bool:
         return self._decider.is_near(lost.stored.frame, lost.place)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq_agent.contract.payloads.floor import NO_STAMP
 from flockmq_agent.world.floor.fusion import ObservedTrack
 
 if TYPE_CHECKING:
-    from flockmq_agent.contract.payloads.floor import TrackReport
+    from flockmq_agent.contract.payloads.floor import Stamp, TrackReport
 
 POSE_REPORT: Final = "pose-of-this-device"
 """The sensor name under which a robot reports its own pose and size. It is too long to clash with a real sensor's."""
@@ -26,6 +27,8 @@ class Observing(NamedTuple):
     """When the report was published, on this device's monotonic clock."""
     has_lost_coverage: bool = False
     """Whether the observer has stated a coverage before, and this report has none."""
+    stamp: Stamp = NO_STAMP
+    """What orders a pose report among those of its robot."""
 
     @property
     def name(self) -> str:

@@ -18,7 +18,7 @@ def configured_frames(world: Snapshot) -> set[str]:
     """Return the names of the coordinate frames that any device's `[floor]` or any published layout uses."""
     return {
         *_frames_by_device(world).values(),
-        *(layout.frame for layout in world.layouts.values()),
+        *(layout.frame for layout in world.layouts.values() if not layout.last_poses),
     }
 
 

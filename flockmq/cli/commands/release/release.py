@@ -57,7 +57,7 @@ async def release_robot(target: Target, robot: str, *, is_everywhere: bool = Fal
         )
     if answer.problem:
         raise NoDevice(printable(answer.problem))
-    print_line(f"{robot} is released; it still stops for whatever is detected")
+    print_line(printable(answer.text))
     if answer.kept:
         print_line(printable(answer.kept_text))
 

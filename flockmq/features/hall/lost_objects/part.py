@@ -2,7 +2,7 @@
 
 They are stored in `lost-objects.json` in the state folder, since a restart must not release a robot either. The
 objects that stand nearby are stored with them, and at a stop the moving ones too, in case their observers do not return
-with this device.
+with this device. `released-robots.json` has the fleet's last poses that were released for this device alone.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -15,6 +15,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.contract.payloads.floor import Stamp
 from flockmq_agent.core.config.short_forms import INPUTS_FACTORY
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReleasedEvent
@@ -23,7 +24,6 @@ from flockmq_agent.inference.local.floor_needs import floor_needs
 from flockmq_agent.world.floor.cautious import detected_place
 from flockmq_agent.world.floor.ground import EVERYWHERE, Need
 from flockmq_agent.world.floor.lost import LostTrack
-from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_broker.api.runtime import StoredValue
 
 if TYPE_CHECKING:
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from flockmq_broker.api.topics import Delivered
 
 FILE: Final = "lost-objects.json"
+RELEASED_FILE: Final = "released-robots.json"
 SAVE_S: Final = 1.0
 """Time between two looks for a change. An object is stored once two looks have found it, standing or lost, which spares
 the SD card those that are found again at once."""
@@ -57,6 +58,14 @@ class LostObjectsPart(Part):
         self._is_robot = bool(context.config.floor and context.config.floor.pose_reading)
         path = Path(context.config.state) / FILE
         self._file = StoredValue(path, list[LostTrack], [], "lost objects are forgotten")
+        self._released_file = StoredValue(
+            path.with_name(RELEASED_FILE),
+            dict[str, Stamp],
+            {},
+            "released robots count as lost again",
+        )
+        self._poses = self._floor.last_poses
+        self._poses.released_here.update(self._released_file.stored)
         self._lost = self._floor.remember_lost(
             self._file.stored,
             time.monotonic_ns(),
@@ -75,12 +84,12 @@ class LostObjectsPart(Part):
         return {"lost objects": self._keep_saving}
 
     async def stop(self) -> None:
-        await self._file.save(self._lost.failed() + self._lost.nearby())
+        await self._save(self._lost.failed() + self._lost.nearby())
 
     def problems(self) -> Iterator[ProblemFinding]:
         lost = {
             (lost_object.track.object, detected_place(lost_object.track)): lost_object
-            for lost_object in self._lost.failed()
+            for lost_object in self._lost.blocking()
         }
         checked = self._floor.checked(time.monotonic_ns())
         for (_, (x, y)), lost_object in lost.items():
@@ -90,9 +99,10 @@ class LostObjectsPart(Part):
                 release = f"check all such places and run `flockmq release {self._device} --all`"
             source = lost_object.observer
             why = f"{source} saw it there last, and no longer sees that place"
-            if lost_object.sensor == POSE_REPORT:
+            if lost_object.is_body:
                 source = lost_object.device
                 why = f"that is the last pose that {source} has reported"
+                release = f"once it is gone from there, run `flockmq release {source}`"
             yield ProblemFinding(
                 "lost_object", f"a {lost_object.track.kind} is assumed to be still at {place}", why,
                 f"restore {source}; or {release}",
@@ -117,10 +127,19 @@ class LostObjectsPart(Part):
             await asyncio.sleep(self._node.seconds_to_tick(SAVE_S))
             if time.monotonic() >= due_s:
                 now_standing = [lost for lost in self._lost.nearby() if lost.has_stood]
-                if not _are_alike(standing, now_standing):
+                # After a crash, an outranked pose would count as ended although its robot is still there.
+                is_outranked = any(
+                    lost.is_body and self._poses.outranks(lost.device, lost.stamp)
+                    for lost in standing
+                )
+                if is_outranked or not _are_alike(standing, now_standing):
                     standing, due_s = now_standing, time.monotonic() + STANDING_S
             failed = [lost for lost in self._lost.failed() if _identity(lost) in before]
-            await self._file.save(failed + standing)
+            await self._save(failed + standing)
+
+    async def _save(self, tracks: list[LostTrack]) -> None:
+        await self._released_file.save(dict(self._poses.released_here))
+        await self._file.save(tracks)
 
 
 def _identity(lost: LostTrack) -> tuple[str, str]:

@@ -5,6 +5,8 @@ or on the page, and that device calls the robot. The broker has checked the clie
 client in the message. Only devices may call the robot's service, not their clients (`acl/permissions.py`).
 
 The payload `all` says that the operator has checked the distant places, too. The answer lists what the robot has kept.
+
+A request that names a lost robot is not passed on. It ends that robot's last pose for the fleet, and nothing else.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -12,6 +14,7 @@ The payload `all` says that the operator has checked the distant places, too. Th
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
@@ -53,7 +56,7 @@ class ReleasePart(Part):
     def __init__(self, context: PartContext) -> None:
         config = context.config
         self._node, self._calls, self._emit = context.node, context.calls, context.parts.emit
-        self._floor = context.world.floor_state
+        self._world, self._floor = context.world, context.world.floor_state
         self._can_be_blocked = bool(config.command) or config.keeps_lost_robots
         self._waiting: asyncio.Queue[tuple[str, _Call]] = asyncio.Queue(WAITING_MAX)
         self._last_ignored: tuple[str, bytes] | None = None
@@ -69,6 +72,8 @@ class ReleasePart(Part):
 
     async def request(self, robot: str, by: str, *, is_everywhere: bool = False) -> ReleaseAnswer:
         """Release a device of the site for a client whose right was checked."""
+        if answer := self._release_last_pose(robot, _Call(by, is_everywhere)):
+            return answer
         call = msgspec.json.encode(_Call(by, is_everywhere))
         locally = (
             f"run `flockmq pub {RELEASE_TOPIC} {'all' if is_everywhere else 'now'}` on that device"
@@ -81,6 +86,19 @@ class ReleasePart(Part):
         except (CallError, Refused, ValueError) as error:
             problem = f"{robot} was not released ({error}); check its name in `flockmq status`, or {locally}"
         return ReleaseAnswer(robot, problem)
+
+    def _release_last_pose(self, robot: str, call: _Call) -> ReleaseAnswer | None:
+        """End the last pose of a lost robot. Return None if the request is for the robot itself."""
+        now_ns, poses = time.monotonic_ns(), self._floor.last_poses
+        self._world.expire_until(now_ns)
+        is_up = robot == self._node.device or robot in self._world.snapshot().alive(now_ns)
+        if (pose := poses.of(robot)) is None or (is_up and (pose.has_ended or call.is_everywhere)):
+            return None
+        poses.end(robot)
+        x, y = pose.track.position
+        place = f"({x:z.1f}, {y:z.1f})"
+        logger.info("%s: its last pose at %s was released by %s", robot, place, call.by)
+        return ReleaseAnswer(robot, forgotten=place)
 
     def _on_request(self, message: Delivered, _: object) -> None:
         if message.rebuild:

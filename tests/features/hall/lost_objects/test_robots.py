@@ -65,7 +65,7 @@ async def test_status_lists_it_and_a_release_ends_it():
         await stand(fleet, 12, r1=HERE)
         assert lost_objects(fleet) == [[
             "a rover is assumed to be still at (3.0, 0.0)", "that is the last pose that r2 has reported",
-            "restore r2; or check the place and run `flockmq release r1`",
+            "restore r2; or once it is gone from there, run `flockmq release r2`",
         ]]  # fmt: skip
         await fleet.device("r1").publish(RELEASE_TOPIC, "now")
         await stand(fleet, 2, r1=HERE)
@@ -119,8 +119,8 @@ async def test_sensor_that_is_not_known_to_detect_its_class_leaves_it_to_a_relea
         await scan(fleet, 10)
         assert rovers(fleet) == {"r2": [3, 0, 80]}
         ((_, _, do),) = lost_objects(fleet)
-        assert "`flockmq release r1`" in do
-        await fleet.device("r1").publish(RELEASE_TOPIC, "now")
+        assert "`flockmq release r2`" in do
+        await fleet.device("r1").publish(f"{RELEASE_TOPIC}/r2", "now")
         await scan(fleet, 1)
         assert rovers(fleet) == {}
 

@@ -101,22 +101,25 @@ export class Sheet {
     const topics = goTo("Show topics", () => this.page.findTopics(`/${name}`));
     const zones = acts && h("button", { text: "Set a zone", onclick: () => this.open(() => [h("h2", { text: `A zone on the floor of ${name}` }), zoneForm(name)]) });
     const canBeHeld = this.fleet.commandsOf(name).length > 0 || this.fleet.problemsOf(name).some(({ kind }) => kind === "lost_object");
-    const release = operates && canBeHeld && state === "up" && h("button", { text: "Release…", onclick: () => this.offerRelease(name) });
+    const isLost = this.fleet.figures.problems.some((problem) => problem.kind === "lost_object" && problem.do.endsWith(`release ${name}\``) && (problem.device || this.fleet.reader.device) !== name);
+    const release = operates && (isLost || (canBeHeld && state === "up")) && h("button", { text: "Release…", onclick: () => this.offerRelease(name, isLost) });
     const remove = !other && (state === "lost" || state === "stopped");
     return h("div", { class: "buttons" }, readings, topics, zones, release, kill, remove && h("p", { class: "soft" }, "If it is gone for good: ", h("code", { text: `flockmq fleet remove ${name}` })));
   }
 
-  /** Offer to release a held robot. */
-  offerRelease(name) {
+  /** Offer to release a held robot, or the last pose of a lost one. */
+  offerRelease(name, isLost) {
     const result = h("output");
     const run = once(() => report(result, `Asking ${name}…`, async () => {
       const answer = await order("release", { device: name });
+      if (answer?.forgotten) return `${answer.forgotten}.`;
       return `${name} is released.${answer ? ` ${answer.kept}.` : ""}`;
     }));
     this.open(() => [
       h("h2", { text: `Release ${name}` }),
-      h("p", { text: `Check the area around it first. ${name} will forget the lost objects and failed cameras nearby, and may start moving immediately. It still stops for whatever is detected.` }),
-      h("div", { class: "buttons" }, h("button", { class: "danger", text: `The path of ${name} is clear`, onclick: run })),
+      h("p", { text: isLost ? `Take ${name} away first. The other robots will forget its last position, and may drive there immediately.`
+        : `Check the area around it first. ${name} will forget the lost objects and failed cameras nearby, and may start moving immediately. It still stops for whatever is detected.` }),
+      h("div", { class: "buttons" }, h("button", { class: "danger", text: isLost ? `${name} is gone from there` : `The path of ${name} is clear`, onclick: run })),
       result,
     ]);
   }

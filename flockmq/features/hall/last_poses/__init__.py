@@ -1,0 +1,1 @@
+"""Last poses: shares where lost robots are (`world/floor/last_poses.py`)."""
