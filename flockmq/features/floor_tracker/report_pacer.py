@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from flockmq.features.floor_tracker.own_track import DETECTION_OFF_M
 from flockmq_agent.contract.payloads.floor import TrackReport
-from flockmq_agent.world.floor.cautious import detected_place, shift_change_m
+from flockmq_agent.world.floor.cautious import detected_place
 from flockmq_agent.world.floor.geometry import signed_area_m2
 from flockmq_broker.api.topics import TTL_MS_MAX
 
@@ -160,9 +160,7 @@ def _has_changed(sent: Sequence[Track], tracks: Sequence[Track], elapsed_s: floa
         return True
     for old, new in zip(sent, tracks, strict=True):
         (x, y), (vx, vy) = old.position, old.velocity
-        if (old.object, old.state) != (new.object, new.state) or shift_change_m(
-            old, new
-        ) > CHANGE_M:
+        if (old.object, old.state) != (new.object, new.state):
             return True
         if math.dist((x + vx * elapsed_s, y + vy * elapsed_s), new.position) > CHANGE_M:
             return True

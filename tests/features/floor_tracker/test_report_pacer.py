@@ -7,7 +7,6 @@ import pytest
 
 from flockmq.features.floor_tracker.report_pacer import ReportPacer
 from flockmq.features.floor_tracker.scan_placer import PlacedScan
-from flockmq_agent.contract.payloads.floor import Track
 
 
 def scan_at(at_ns):
@@ -44,14 +43,3 @@ def test_scan_that_turns_partial_or_whole_is_reported_at_once(partials):
         )
         sent.append(pacer.report(scan, (), scan.at_ns) is not None)
     assert sent == [True, False, True]
-
-
-@pytest.mark.parametrize(
-    ("shift", "is_news"), [((0.31, 0.01), False), ((0.4, 0), True), (None, True)]
-)
-def test_shift_is_news_like_a_position(shift, is_news):
-    pacer = ReportPacer(2_500)
-    for at_ns, each in (0, (0.3, 0)), (30_000_000, shift):
-        track = Track("1-aaaaaa", "person", (1, 1), (0, 0), (1, 0, 1, 1), shift=each)
-        report = pacer.report(scan_at(at_ns), (track,), at_ns)
-    assert (report is not None) == is_news
