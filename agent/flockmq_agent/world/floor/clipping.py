@@ -105,7 +105,8 @@ def _with_fewer_corners(points: list[Point]) -> list[Point]:
         if count - len(cut) <= POLYGON_POINTS_MAX:
             break
         if size >= 0 and cut.isdisjoint(((n - 1) % count, (n + 1) % count)):
-            others = (point for point in points if point not in corners[n])
-            if not any(contains(corners[n], *point) for point in others):
+            left, bottom, right, top = bounds_of(corner := corners[n])
+            near = [(x, y) for x, y in points if left <= x <= right and bottom <= y <= top]
+            if not any(contains(corner, *point) for point in near if point not in corner):
                 cut.add(n)
     return [point for n, point in enumerate(points) if n not in cut] if cut else []
