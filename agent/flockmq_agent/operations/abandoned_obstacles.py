@@ -23,7 +23,6 @@ from flockmq_agent.contract.typed_names import id_for, name_behind
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReleasedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.operations.overdue_obstacles import lifetime_ms
 from flockmq_agent.world.floor.removable import is_hidden
 from flockmq_agent.world.floor.state import stand_in_id
 from flockmq_agent.world.views.view import Seen
@@ -70,13 +69,12 @@ class AbandonedObstacles(Part):
             context.node.operations.on_client_end = self._on_client_end
             self._restore()
 
-    def note(self, obstacle: str, event: Obstacle, sender: str = "") -> None:
-        """Note a new report or a removal of one of this device's obstacles, at the moment when it is made."""
+    def note(self, obstacle: str, event: Obstacle, sender: str = "", ends_ns: int = 0) -> None:
+        """Note a removal of one of this device's obstacles, or a new report and its end, as soon as it is made."""
         if not self._is_robot:
             return
         self._reports.pop(obstacle, None)
         if event.state == "present":
-            ends_ns = time.monotonic_ns() + lifetime_ms(event) * 1_000_000
             self._reports[obstacle] = _Report(event, sender, ends_ns)
             if len(self._reports) > REPORTED_OBSTACLES_MAX:
                 del self._reports[next(iter(self._reports))]
@@ -137,7 +135,8 @@ class AbandonedObstacles(Part):
             with suppress(PayloadInvalid):  # the world refuses and reports it
                 event = cast("Obstacle", decode("obstacle", payload))
                 if not event.tracked:
-                    self.note(topic.removeprefix(self._prefix), event, sender)
+                    ends_ns = time.monotonic_ns() + event.ttl_ms * 1_000_000
+                    self.note(topic.removeprefix(self._prefix), event, sender, ends_ns)
 
     def _on_client_end(self, sender: str, has_failed: bool) -> None:  # noqa: FBT001 - passed by position
         now_ns = time.monotonic_ns()

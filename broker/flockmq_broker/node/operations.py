@@ -62,6 +62,12 @@ class Operations:
 
         Each heartbeat and each change of the subscriptions causes a call. The filters lack `$share/` and `$past/`.
         The topic is empty at the end of a connection without heartbeats, which may be an agent's second one."""
+        self.on_client_event: Callable[[str, bytes, str], None] = lambda _, __, ___: None
+        """Called with the topic, payload and sender of an obstacle's event that a client has published itself."""
+        self.on_client_end: Callable[[str, bool], None] = lambda _, __: None
+        """Called with a sender when its connection ends, before another one can use the same client id.
+
+        The flag says that it has sent no DISCONNECT, and no heartbeats by which the device could judge it instead."""
         self.on_value: Callable[[str, bytes, str, Callable[[int], int]], int] = _publish_value
         """Decides about a value that a client retains at QoS 0, since an agent may be resending it.
 

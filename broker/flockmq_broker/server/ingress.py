@@ -121,6 +121,9 @@ class Ingress(Protocol):
     def report_agent_end(self, heartbeat_topic: str) -> None:
         """Tell the device that the connection which has carried an agent's heartbeats has ended."""
 
+    def report_client_end(self, client_id: str, *, has_failed: bool) -> None:
+        """Tell the device that a client's connection has ended; see `Operations.on_client_end`."""
+
     def report_agent_subscriptions(self, heartbeat_topic: str, filters: list[str]) -> None:
         """Tell the device the topic filters of the connection that carries an agent's heartbeats."""
 

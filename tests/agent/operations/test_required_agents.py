@@ -11,6 +11,7 @@ import pytest
 
 import flockmq
 from flockmq.testing import LocalFleet, until
+from flockmq_agent.contract.errors import OperationRefused
 from flockmq_agent.world.state.own_programs import OBSTACLES
 from tests.features.hall.commands.robots import controller, curve_settings, status
 
@@ -193,3 +194,59 @@ async def test_python_program_is_required_unlike_its_neighbour(robot):
     for name in ("logger", "sonar"):
         await asyncio.to_thread(run, name)
     await until(lambda: missed(robot) == ["sonar"], "the stop")
+
+
+def report_anonymously(robot, **keys):
+    payload = json.dumps(PERSON | {"x_m": 6} | keys).encode()
+    robot.node.operations.apply(REPORT, payload, "client mosq-1", is_awaited=False)
+
+
+async def is_required(robot, name):
+    await robot.publish(f"{AGENT}{name}/restarting", "")
+    return name in missed(robot)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("end", ["expiry", "removal"])
+@pytest.mark.slow_cases
+async def test_unknown_reporter_requires_agents_until_a_heartbeat_after_its_obstacle(end):
+    async with driving() as (_, robot, _):
+        for name in ("first", "second"):
+            await robot.heartbeat(name, timeout_s=600)
+        report_anonymously(robot, ttl_s=8 if end == "expiry" else 600)
+        await asyncio.sleep(7)
+        await robot.heartbeat("first", timeout_s=600)
+        assert await is_required(robot, "first")
+        if end == "removal":
+            await robot.publish(REPORT.replace("report", "remove"), "")
+        await asyncio.sleep(2)
+        await robot.heartbeat("first", timeout_s=600)
+        assert not await is_required(robot, "first")
+        assert await is_required(robot, "second")
+        await robot.heartbeat("second", timeout_s=600)
+        assert not await is_required(robot, "second")
+
+
+@pytest.mark.virtual_time
+@pytest.mark.slow
+async def test_unknown_reporter_requires_agents_across_a_restart_only_while_its_obstacle_lasts():
+    async with driving() as (fleet, robot, _):
+        await robot.heartbeat("logger", timeout_s=600)
+        report_anonymously(robot, ttl_s=20)
+        for wait_s, expected in ((3, True), (20, False), (3, False)):
+            await asyncio.sleep(wait_s)
+            await fleet.kill("r1")
+            await fleet.restart("r1")
+            await (robot := fleet.device("r1")).heartbeat("logger", timeout_s=600)
+            assert await is_required(robot, "logger") == expected
+
+
+@pytest.mark.virtual_time
+@pytest.mark.slow
+async def test_refused_report_requires_nobody():
+    async with driving() as (_, robot, _):
+        await robot.heartbeat("logger", timeout_s=600)
+        payload = b'{"kind": "rock", "lat": 48, "lon": 11}'  # the floor has no origin
+        with pytest.raises(OperationRefused):
+            robot.node.operations.apply(REPORT, payload, "client mosq-1", is_awaited=False)
+        assert not await is_required(robot, "logger")

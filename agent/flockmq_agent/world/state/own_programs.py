@@ -5,9 +5,12 @@ its heartbeats, from its first write until its goodbye:
 
 - A write belongs to the agents whose heartbeats have the same *sender*: an MQTT client, or a Python program.
 - If an obstacle's sender has sent no heartbeat, any living agent may be behind it, through a second connection or
-  `mosquitto_pub`. All of them are then *suspected*, until that sender turns out to have heartbeats of its own.
+  `mosquitto_pub`. Each is then *suspected*, until it sends a heartbeat after all such obstacles have ended, or their
+  senders turn out to have heartbeats of their own.
 - An obstacle that expires stays in this device's world until its agents' next heartbeats. Otherwise the robot would
   speed up while a hanging agent's timeout is still running.
+- An obstacle of a failed client without heartbeats is *pinned*, and stays as long as that lasts
+  (`operations/abandoned_obstacles.py`).
 
 Scans and readings have deadlines of their own (`evidence/own_sources.py`). Here only their names are kept, so that they
 are still required after the device's restart.
@@ -72,13 +75,16 @@ class OwnPrograms:
         """By agent that is not running: its name."""
         self._unattributed: dict[str, set[str]] = {}
         """By sender without heartbeats: its subjects."""
-        self._is_suspicion_final = False
-        """Whether the sender of an unattributed obstacle has been forgotten, so that no heartbeat can explain it."""
+        self._unexplained: dict[str, tuple[str | None, int]] = {}
+        """By unattributed obstacle: its sender, if that is known, and when it ends."""
+        self._unexplained_until_ns = 0
+        """When the last of the unattributed obstacles ends that are no longer listed there."""
         self._suspects_until_ns = self._restarts_until_ns = 0
         self._reporters: dict[str, Collection[str]] = {}
         """By obstacle: the agents of its last report; empty if it is unattributed."""
         self._expired_ns: dict[str, int] = {}
         """By obstacle that is held: the time of its reporters' newest heartbeat when it expired."""
+        self._pinned: set[str] = set()
 
     def restore(
         self, stored: bytes, agents: dict[str, str], store: Callable[[bytes], None]
@@ -88,7 +94,6 @@ class OwnPrograms:
             self._stored = msgspec.json.decode(stored, type=_Stored)
         writes = self._stored.writes
         self._stored.writes = {agent: writes[agent] for agent in writes.keys() & agents}
-        self._is_suspicion_final = any(_SUSPECTED in each for each in self._stored.writes.values())
         self._store, self._failures = store, dict(agents)
 
     # What the device's operations report.
@@ -98,19 +103,33 @@ class OwnPrograms:
         if self._store is not None:
             self._attribute(sender, subject)
 
-    def note_obstacle(self, sender: str, obstacle: str, now_ns: int) -> None:
-        """Note that a sender has reported the obstacle with this id."""
+    def note_obstacle(self, sender: str, obstacle: str, now_ns: int, ends_ns: int) -> None:
+        """Note that a sender has reported the obstacle with this id, and when that report ends."""
         if self._store is None:
             return
+        if obstacle in self._unexplained and self._unexplained[obstacle][0] != sender:
+            self.note_removal(obstacle, now_ns)
         agents = self._attribute(sender, OBSTACLES)
         self._reporters.pop(obstacle, None)
         self._reporters[obstacle] = agents
         if len(self._reporters) > REPORTED_OBSTACLES_MAX:
             self._release(next(iter(self._reporters)))
         if not agents:
+            self._add_unexplained(obstacle, sender, ends_ns)
             self._suspects_until_ns = now_ns + _SUSPICION_NS
             for agent in self._heartbeats.keys() - self._failures.keys():
                 self._add(agent, [_SUSPECTED])
+
+    def note_earlier_obstacle(self, obstacle: str, ends_ns: int) -> None:
+        """Note an obstacle from before the device's start. It may be the reason for a stored suspicion."""
+        if self._suspects() and obstacle not in self._reporters:
+            self._add_unexplained(obstacle, None, ends_ns)
+
+    def note_removal(self, obstacle: str, now_ns: int) -> None:
+        """Note that an obstacle's last report no longer counts."""
+        if unexplained := self._unexplained.pop(obstacle, None):
+            ended_ns = min(unexplained[1], now_ns)
+            self._unexplained_until_ns = max(self._unexplained_until_ns, ended_ns)
 
     def note_heartbeat(self, agent: str, sender: str, now_ns: int) -> None:
         """Note that an agent is alive."""
@@ -121,10 +140,11 @@ class OwnPrograms:
         self._failures.pop(agent, None)
         if subjects := self._unattributed.pop(sender, None):
             self._add(agent, subjects)
-            if OBSTACLES in subjects:
-                self._review_suspicion()
-        if now_ns < self._suspects_until_ns:
-            self._add(agent, [_SUSPECTED])
+            self._unexplained = {
+                key: each for key, each in self._unexplained.items() if each[0] != sender
+            }
+        if self._unexplained or self._suspects():
+            self._review_suspicion(agent, now_ns)
         self._release_confirmed()
 
     def note_failure(self, agent: str, name: str) -> None:
@@ -152,12 +172,22 @@ class OwnPrograms:
         """Return whether the robot depends on an agent, or on a scan or reading of its name."""
         return agent in self._stored.sources or bool(self._written(agent, self._read))
 
+    def pin(self, obstacle: str) -> None:
+        """Keep an obstacle from expiring until `unpin` is called."""
+        self._pinned.add(obstacle)
+
+    def unpin(self, obstacle: str) -> None:
+        """Let an obstacle expire again. One that has expired meanwhile is removed, unless it awaits a heartbeat."""
+        self._pinned.discard(obstacle)
+        if not self.is_held(obstacle):
+            self._expire(obstacle)
+
     def holds(self, obstacle: str) -> bool:
-        """Return whether an obstacle that has just expired must stay until a heartbeat. `expire` is called then."""
+        """Return whether an obstacle that has just expired must stay for now. `expire` is called later."""
         if not (self._holds_obstacles and (agents := self._agents_of(obstacle))):
             self._reporters.pop(obstacle, None)
             self._expired_ns.pop(obstacle, None)
-            return False
+            return obstacle in self._pinned
         self._expired_ns[obstacle] = max(map(self._heard_ns, agents))
         return True
 
@@ -165,10 +195,9 @@ class OwnPrograms:
         """Return whether an obstacle has expired, and stays until a heartbeat."""
         return obstacle in self._expired_ns
 
-    def awaits_heartbeat(self, obstacle: str, since_ns: int) -> bool:
-        """Return whether the robot depends on an obstacle whose reporter has sent no heartbeat after some time."""
-        agents = self._agents_of(obstacle) if self._holds_obstacles else ()
-        return any(self._heard_ns(agent) <= since_ns for agent in agents)
+    def outlasts(self, obstacle: str, ended_ns: int) -> bool:
+        """Return whether an obstacle that has ended at this time must stay, since its reporter may have failed."""
+        return obstacle in self._pinned or self._awaits_heartbeat(obstacle, ended_ns)
 
     # What the robot's decisions ask.
 
@@ -208,22 +237,36 @@ class OwnPrograms:
         if not agents:
             _add_bounded(self._unattributed.setdefault(sender, set()), [subject])
             if len(self._unattributed) > AGENTS_MAX:
-                forgotten = self._unattributed.pop(next(iter(self._unattributed)))
-                self._is_suspicion_final |= OBSTACLES in forgotten
+                del self._unattributed[next(iter(self._unattributed))]
         return agents
 
     def _add(self, agent: str, subjects: Iterable[str]) -> None:
         if _add_bounded(self._stored.writes.setdefault(agent, set()), subjects):
             self._save()
 
-    def _review_suspicion(self) -> None:
-        """Clear all agents of the suspicion if each obstacle's sender has now sent a heartbeat."""
-        if self._is_suspicion_final or any(OBSTACLES in s for s in self._unattributed.values()):
+    def _add_unexplained(self, obstacle: str, sender: str | None, ends_ns: int) -> None:
+        self._unexplained.pop(obstacle, None)
+        self._unexplained[obstacle] = sender, ends_ns
+        if len(self._unexplained) > REPORTED_OBSTACLES_MAX:
+            first = min(self._unexplained, key=lambda key: self._unexplained[key][1])
+            self.note_removal(first, self._unexplained[first][1])
+
+    def _suspects(self) -> list[str]:
+        return [agent for agent, subjects in self._stored.writes.items() if _SUSPECTED in subjects]
+
+    def _review_suspicion(self, agent: str, now_ns: int) -> None:
+        """After an agent's heartbeat, clear all that were heard since the last unattributed obstacle has ended."""
+        for obstacle in [key for key, each in self._unexplained.items() if each[1] < now_ns]:
+            self.note_removal(obstacle, now_ns)
+        if self._unexplained:
+            if now_ns < self._suspects_until_ns:
+                self._add(agent, [_SUSPECTED])
             return
-        self._suspects_until_ns = 0
-        for subjects in self._stored.writes.values():
-            subjects.discard(_SUSPECTED)
-        self._save()
+        until_ns = self._unexplained_until_ns
+        if cleared := [each for each in self._suspects() if self._heard_ns(each) > until_ns]:
+            for each in cleared:
+                self._stored.writes[each].remove(_SUSPECTED)
+            self._save()
 
     def _written(self, agent: str, read: Collection[str]) -> str:
         """Say which of some subjects an agent writes, as in `writes set/tasks`; empty if it writes none."""
@@ -248,15 +291,22 @@ class OwnPrograms:
     def _heard_ns(self, agent: str) -> int:
         return self._heartbeats.get(agent, ("", 0))[1]
 
+    def _awaits_heartbeat(self, obstacle: str, since_ns: int) -> bool:
+        """Return whether the robot depends on an obstacle whose reporter has sent no heartbeat after some time."""
+        agents = self._agents_of(obstacle) if self._holds_obstacles else ()
+        return any(self._heard_ns(agent) <= since_ns for agent in agents)
+
     def _release_confirmed(self) -> None:
         for obstacle, since_ns in list(self._expired_ns.items()):
-            if not self.awaits_heartbeat(obstacle, since_ns):
-                del self._expired_ns[obstacle]
-                self._expire(obstacle)
+            if not self._awaits_heartbeat(obstacle, since_ns):
+                self._end_hold(obstacle)
 
     def _release(self, obstacle: str) -> None:
         del self._reporters[obstacle]
-        if self._expired_ns.pop(obstacle, None) is not None:
+        self._end_hold(obstacle)
+
+    def _end_hold(self, obstacle: str) -> None:
+        if self._expired_ns.pop(obstacle, None) is not None and obstacle not in self._pinned:
             self._expire(obstacle)
 
     def _save(self) -> None:
