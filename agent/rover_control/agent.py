@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 STEP_S_MAX: Final = 1.0
 """The longest step. A pose is valid for 1.5 s."""
+TIMEOUT_S: Final = 1.5
 
 
 class Agent:
@@ -23,13 +24,14 @@ class Agent:
     one delays no other. A slow sensor gets its own thread in an additional method whose name begins with `sense_`.
 
     Args:
-        rover: The hardware. Under `run`, its `drive` and `stop` obey the rules that stop the rover.
+        rover: The hardware. Under `run`, its methods obey the rules that stop the rover.
     """
 
     step_s: float = 0.1
     """The time between two steps. Each step calls `sense`, `pose`, and the hardware's `stick` if it has one."""
-    timeout_s: float = 1.5
-    """The rover stops if its command comes from a result of this age, or if a sensor takes this long."""
+    timeout_s: float = TIMEOUT_S
+    """The rover stops if its command comes from a result of this age, or if a sensor takes this long. Unless your class
+    sets it, a command lasts only three typical intervals between results, but at least 0.5 s."""
     act_timeout_s: float = 30
     """How long `act` may take, for example for a gripper. The heartbeats then stop, so a board restarts the agent."""
     claim: str | None = None
@@ -56,6 +58,12 @@ def sense_methods(agent: Agent) -> dict[str, Callable[[Report], None]]:
     if kind.sense is not Agent.sense:
         names.insert(0, "sense")
     return {name: getattr(agent, name) for name in names if callable(getattr(kind, name))}
+
+
+def states_timeout(agent: Agent) -> bool:
+    """Return whether an agent has a `timeout_s` of its own, even if that equals the default."""
+    owners = (owner for owner in (agent, *type(agent).__mro__) if owner is not Agent)
+    return agent.timeout_s != TIMEOUT_S or any("timeout_s" in vars(owner) for owner in owners)
 
 
 def report_pose(agent: Agent, report: Report, reading: str) -> None:

@@ -1,4 +1,4 @@
-"""`Control`, which gives the rules of `motors.py` to an agent that has its own aiomqtt client and event loop.
+"""`Control`, which gives the rules of `decision.py` to an agent that has its own aiomqtt client and event loop.
 
 Agents from earlier releases use it, so its names and arguments must not change.
 """
@@ -13,7 +13,9 @@ import select
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from rover_control.motors import CHECK_S, MOTORS_TOPIC, STOP_TOPIC, Motors
+from rover_control.decision import CHECK_S
+from rover_control.gate import Gate
+from rover_control.motors import MOTORS_TOPIC, STOP_TOPIC, Motors
 from rover_control.process import Process
 from rover_control.reads import Reads
 from rover_control.supervisor import supervise
@@ -25,6 +27,8 @@ if TYPE_CHECKING:
 RESULT_TOPICS: Final = re.compile(r"flock/v1/[^/]+/inference/[^/]+/[^/]+")
 ANSWER_S = 1
 """How long `obey` waits for the retained reasons. A device answers at once, unless it is still starting."""
+STOPPING_S: Final = 0.005
+"""How often a read checks whether the stop before it is done. That usually takes less."""
 UNANSWERED: Final = (
     "its device has not said yet whether it may move; if this lasts, the device's config file lacks the line "
     'swarm = "FOLDER"'
@@ -60,6 +64,8 @@ class Control:
         self._reads = Reads(rover, self._process)
         # aiomqtt does not tell when its connection closes, so the motor thread checks that often.
         self._motors = Motors(rover, timeout_s, self._process, self._reads, NOT_LISTENING, CHECK_S)
+        Gate(rover, self._motors, self._process)
+        self._timeout_s = timeout_s
         self._results = TracedResults(timeout_s)
         self._is_connected: object = None
         """The function that checks the newest connection."""
@@ -74,7 +80,7 @@ class Control:
         Args:
             command: Any values, such as a speed, or steering and throttle. They are passed to the rover's `drive`.
         """
-        self._motors.drive(command, self._results.date(command))
+        self._motors.drive(command, self._results.date(command), self._timeout_s)
 
     def steer(self, stick: Any) -> None:
         """Send a joystick command to the motors. It overrides `drive`, and works even if the model's camera has failed.
@@ -176,7 +182,11 @@ class Control:
 
         If the sensor raises an exception, so does this method. The agent exits unless it catches the exception. That
         also applies in a background task, and after the caller has stopped waiting.
+
+        The call waits for an earlier `stop`. If it calls the rover's `drive` during a stop, it ends and returns None.
         """
+        while self._motors.is_stopping():  # noqa: ASYNC110 - the motors have a thread of their own
+            await asyncio.sleep(STOPPING_S)
         return await self._reads.read(sensor)
 
     def run(self, agent: Callable[..., None], *arguments: object) -> None:

@@ -1,4 +1,4 @@
-"""Decides which commands reach the motors, and when the rover stops. Both kinds of agent obey these rules.
+"""The thread that carries out what `decision.py` decides, and what it knows. Both kinds of agent use it.
 
 One thread calls the motors, and does nothing else that can block before it has stopped them. A stop therefore waits
 only for the motor command that is running. The other threads store their news in single attributes, and wake it.
@@ -10,10 +10,26 @@ import contextlib
 import inspect
 import json
 import math
+import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
+from rover_control.decision import (
+    AWAITS_JOYSTICK,
+    BY_HAND,
+    CHECK_S,
+    FROZEN,
+    NOT_FINITE,
+    TOO_OLD,
+    Command,
+    Decision,
+    Situation,
+    State,
+    decide,
+    why_blocked,
+    why_held,
+)
 from rover_control.process import Bell
 from rover_control.values import is_finite
 
@@ -25,12 +41,8 @@ STOP_TOPIC: Final = "local/flockmq/stop"
 """The topic on which the device publishes its reasons to stop the rover, keyed by cause."""
 MOTORS_TOPIC: Final = "local/flockmq/motors"
 """The topic on which the agent reports what the motors do."""
-AUTOPILOT_CAUSES: Final = "model", "start"
-"""The causes that block only the model's commands. The joystick still works."""
-CHECK_S: Final = 0.05
-"""The shortest pause of the motor thread. It stops the rover this long before a timeout."""
 PAUSE_S: Final = 0.5
-"""Its longest pause, unless the timeout is short."""
+"""The longest pause of the motor thread, unless the timeout is short."""
 SIGNAL_S: Final = 3
 """How long the device's reasons stay valid. It repeats them every second, so a busy device may be two seconds late."""
 REPEAT_S: Final = 1
@@ -39,44 +51,8 @@ QUIET_S: Final = 2
 """How long after a connect the device's reasons are not printed. It has yet to notice that the sensors are back."""
 BEATS: Final = 4
 """How often within the timeout the connection shows that it has read all messages."""
-FROZEN: Final[dict[str, object]] = {
-    "unknown": "its device no longer repeats the stop signal; if this lasts, restart the device and the agent"
-}
-"""Takes the place of reasons that have expired."""
-TOO_OLD: Final = (
-    "the agent's last command comes from an inference result that is too old; call `drive` right after reading each "
-    "result, and `stop` before slow work"
-)
-NO_COMMAND: Final = (
-    "the agent gives no command for the inference results; call `drive` or `stop` for each result"
-)
-NOT_FINITE: Final = "a command contains NaN, infinity or None"
-HANGING: Final = "a sensor read is hanging"
-AWAITS_JOYSTICK: Final = "the model does not drive until the joystick hands over"
-
-
-class _Command(NamedTuple):
-    """The arguments for the rover's `drive`, and when their result arrived or the joystick gave them."""
-
-    values: tuple[Any, ...] = ()
-    is_by_hand: bool = False
-    at_s: float = -math.inf
-    flaw: str = ""
-    """Why the command stops the rover instead of moving it."""
-    is_withdrawn: bool = False
-    is_withdrawn_by_agent: bool = False
-
-
-class _State(NamedTuple):
-    """What the motors do, as in a message on MOTORS_TOPIC."""
-
-    follows: str = "nothing"
-    why: str = ""
-    fault: bool = False
-
-
-_BY_MODEL: Final = _State("model")
-_BY_HAND: Final = _State("joystick")
+CALLS_END_S: Final = 1
+"""How long an exiting agent waits for other calls into the hardware, in order to stop the motors after them."""
 
 
 class Motors:
@@ -84,7 +60,7 @@ class Motors:
 
     Args:
         rover: The hardware, with the methods `drive` and `stop`.
-        timeout_s: How long a result or a joystick command stays valid, and how long a read may take.
+        timeout_s: How long a joystick command stays valid, and how long a read may take. No command lasts longer.
         process: The agent's process. The motors stop when it ends.
         reads: The reads of the rover's sensors.
         why_deaf: The reason for which the rover stops while the agent cannot hear its device.
@@ -93,6 +69,8 @@ class Motors:
     Attributes:
         has_joystick: Whether the model must wait for a hand-over after each connect.
         beat_s: How often the connection must call `note_listening`.
+        thread: The motor thread's identity, or 0 until it runs.
+        calls: By thread, the name of a running call into the hardware that may move the rover.
     """
 
     def __init__(
@@ -109,7 +87,14 @@ class Motors:
         self.beat_s = timeout_s / BEATS
         self._pause_s = min(pause_s, self.beat_s)
         self._bell = Bell()
-        self._command = _Command(is_withdrawn=True)
+        self._command = Command(is_withdrawn=True)
+        self._decision = Decision(self._command)
+        self.thread = 0
+        self.calls: dict[int, str] = {}
+        self._is_disturbed = False
+        self._method_ends_at_s = self._act_due_at_s = -math.inf
+        self._begun_checks = self._ended_checks = self._awaited_check = 0
+        self._has_checked = Bell()
         self.has_joystick = inspect.getattr_static(rover, "stick", None) is not None
         self._awaits_joystick, self._is_steered = self.has_joystick, False
         self._deaf: dict[str, object] = {"unknown": why_deaf}
@@ -120,28 +105,27 @@ class Motors:
         self._listened_at_s = self._result_at_s = -math.inf
         self._signal_expires_at_s = math.inf
         self._released_at_s = -math.inf
-        """When the device last stopped blocking the model's commands."""
         self._unanswered_since_s = math.inf
-        """When the first result arrived after which the agent has given no command."""
-        self._reported: tuple[object, bool, _State] = None, False, _State()
-        """The reasons that were answered last, whether the joystick was awaited then, and the motors' state."""
+        self._reported: tuple[object, bool, State, str] = None, False, State(), ""
+        """The reasons that were answered last, and the fields of that answer."""
+        self._report_lock = threading.Lock()
         self._reported_at_s = self._connected_at_s = -math.inf
         self._printed_reason = ""
         self._checked_at_s = time.monotonic()
 
     # Commands.
 
-    def drive(self, values: tuple[Any, ...], at_s: float, flaw: str = "") -> None:
+    def drive(self, values: tuple[Any, ...], at_s: float, lasts_s: float, flaw: str = "") -> None:
         """Ask for the command of a result that arrived at some time. With a flaw, it stops the rover."""
         self._unanswered_since_s = math.inf
-        if at_s < (too_old_s := time.monotonic() - self._timeout_s):
-            flaw = self._why_late(too_old_s)
+        if at_s < time.monotonic() - lasts_s:
+            flaw = TOO_OLD
         elif not flaw and not is_finite(values):
             flaw = NOT_FINITE
         if self._awaits_joystick:
             self._process.warn(AWAITS_JOYSTICK)
         elif not self._is_steered and (flaw or at_s >= self._released_at_s):
-            self._ask_for(_Command(values, at_s=at_s, flaw=flaw))
+            self._ask_for(Command(values, "model", at_s, lasts_s, flaw))
 
     def steer(self, stick: Any) -> None:
         """Ask for a joystick's command, which overrides the model's. None hands over to the model."""
@@ -152,7 +136,7 @@ class Motors:
             )
             values = tuple(stick) if is_several else (stick,)
             flaw = "" if is_finite(values) else NOT_FINITE
-            self._ask_for(_Command(values, is_by_hand=True, at_s=time.monotonic(), flaw=flaw))
+            self._ask_for(Command(values, "joystick", time.monotonic(), self._timeout_s, flaw))
         elif self._is_steered:
             self.withdraw()
             self._is_steered = False
@@ -181,9 +165,68 @@ class Motors:
         """Let the motor thread check at once whether the rover must stop."""
         self._bell.ring()
 
-    def _ask_for(self, command: _Command) -> None:
+    def _ask_for(self, command: Command) -> None:
         self._command = command
         self._bell.ring()
+
+    # Other calls into the hardware.
+
+    def is_stopping(self) -> bool:
+        """Return whether the hardware has yet to finish a stop that the agent has asked for."""
+        return self._command.is_withdrawn_by_agent and self._decision.is_moving
+
+    def wait_for_commands(self) -> None:
+        """Wait until the hardware has finished the commands so far. Only one thread may call this."""
+        self._awaited_check = self._begun_checks + 1
+        self._bell.ring()
+        while self._ended_checks < self._awaited_check:
+            self._has_checked.wait()
+
+    def why_held(self, result_at_s: float | None = None) -> str:
+        """Return why a method of the hardware may not drive. One that `act` has called gives the time of its result."""
+        if (why := why_held(self._situation())) or result_at_s is None:
+            return why
+        if self._awaits_joystick or self._is_steered:
+            return AWAITS_JOYSTICK
+        return "the rover was stopped meanwhile" if result_at_s < self._released_at_s else ""
+
+    def operators_reason(self) -> object:
+        """Return the text of an operator's stop, or None."""
+        return self._stop_reasons.get("operator")
+
+    def note_act(self, due_at_s: float) -> None:
+        """Note that `act` begins, and by when it must return."""
+        self._act_due_at_s = due_at_s
+
+    def yield_to_method(self) -> None:
+        """Let a method that `act` has called take the place of the last command."""
+        self._unanswered_since_s, self._method_ends_at_s = math.inf, self._act_due_at_s
+        self._ask_for(Command(source="method", lasts_s=self._timeout_s))
+
+    def end_act(self) -> None:
+        """Let what such a method has left running time out like a command."""
+        self._method_ends_at_s = min(self._method_ends_at_s, time.monotonic())
+
+    def disturb(self) -> None:
+        """Note that the motors may have been started, so that any stop must reach the hardware again."""
+        self._is_disturbed = True
+        self._bell.ring()
+
+    def end_call(self) -> None:
+        """Remove this thread's entry in `calls`."""
+        self._is_disturbed = True  # first, or a stop could be confirmed before it is repeated
+        del self.calls[threading.get_ident()]
+        self._bell.ring()
+
+    def report_call(self) -> None:
+        """Name the call that delays an operator's stop. The motor thread cannot, if it waits for that call's lock."""
+        if self.calls and "operator" in (reasons := self._stop_reasons):
+            with self._report_lock:
+                if call := self._running_call():
+                    self._report(reasons, State(why=str(reasons["operator"])), call)
+
+    def _running_call(self) -> str:
+        return next(iter(self.calls.copy().values()), "")
 
     # The connection.
 
@@ -215,12 +258,14 @@ class Motors:
 
     def set_stop_reasons(self, reasons: dict[str, object]) -> None:
         """Store the device's reasons. A command that they have blocked is never carried out later."""
-        if _why_blocked(self._command, self._stop_reasons):
-            self.withdraw()
+        self._withdraw_if_blocked()
         if self._stop_reasons:
             self._released_at_s = time.monotonic()
         self._stop_reasons = reasons
-        if _why_blocked(self._command, self._stop_reasons):
+        self._withdraw_if_blocked()
+
+    def _withdraw_if_blocked(self) -> None:
+        if why_blocked(self._stop_reasons, is_by_hand=self._command.source == "joystick"):
             self.withdraw()
 
     def note_listening(self) -> None:
@@ -237,43 +282,68 @@ class Motors:
 
     def run(self) -> None:
         """Send commands to the motors, one at a time. The last command is always a stop, even after an error."""
-        is_moving, last_reason, command = False, "", self._command
+        self.thread, expires_at_s = threading.get_ident(), math.inf
         try:
             self._rover.stop()  # the previous agent may have been killed at full speed
             while not self._process.ends:
-                self._bell.wait(self._time_to_check_s(command.at_s if is_moving else math.inf))
-                self._checked_at_s = time.monotonic()
-                too_old_s = self._checked_at_s + CHECK_S - self._timeout_s  # by the next check
-                device_reasons = self._device_reasons(too_old_s)
-                previous, command = command, self._command
-                reason = self._why_stop(command, device_reasons, too_old_s, is_moving=is_moving)
-                if reason and reason != last_reason:
-                    self._rover.stop()
-                    is_moving = False
-                elif command.is_withdrawn:
-                    if is_moving:
-                        self._rover.stop()
-                    is_moving = False
-                elif (
-                    command is not previous
-                    and not reason
-                    and command.at_s >= too_old_s
-                    and not self._process.ends
-                ):
-                    self._rover.drive(*command.values)
-                    is_moving = True
-                last_reason = reason
-                if device_reasons is not self._deaf and device_reasons is not FROZEN:
-                    state = _BY_HAND if command.is_by_hand else _BY_MODEL
-                    if not is_moving:
-                        state = self._stopped_state(command, device_reasons, reason, too_old_s)
-                    self._report(device_reasons, state)
-                if reason != self._printed_reason:
-                    self._print(reason, command)
+                self._bell.wait(self._time_to_check_s(expires_at_s))
+                expires_at_s = self._check()
         finally:
+            self._stop_for_good()
+
+    def _check(self) -> float:
+        """Carry out one decision, and return when the command that the motors follow expires."""
+        self._begun_checks += 1
+        reasons = self._device_reasons()
+        # A call checks the reasons after it has begun, and disturbs before it ends. So this order misses none.
+        call = self._running_call() if "operator" in reasons else ""
+        situation = self._situation(reasons)
+        self._checked_at_s = situation.now_s
+        decision = decide(situation, self._decision)
+        if decision.call == "stop":
+            self._is_disturbed = False
+            self._rover.stop()
+        elif decision.call == "drive":
+            self._rover.drive(*decision.command.values)
+        self._decision, self._ended_checks = decision, self._begun_checks
+        if self._ended_checks == self._awaited_check:
+            self._has_checked.ring()
+        if not situation.is_deaf and reasons is not FROZEN:
+            with self._report_lock:
+                self._report(reasons, decision.state, call)
+        if decision.reason != self._printed_reason:
+            self._print(decision.reason, decision.command)
+        return situation.expires_at_s if decision.is_moving else math.inf
+
+    def _situation(self, reasons: dict[str, object] | None = None) -> Situation:
+        if reasons is None:
+            reasons = self._device_reasons()
+        return Situation(
+            now_s=time.monotonic(),
+            timeout_s=self._timeout_s,
+            reasons=reasons,
+            is_deaf=reasons is self._deaf,
+            command=self._command,
+            oldest_read_s=self._reads.oldest_s(),
+            result_at_s=self._result_at_s,
+            unanswered_since_s=self._unanswered_since_s,
+            released_at_s=self._released_at_s,
+            method_ends_at_s=self._method_ends_at_s,
+            awaits_joystick=self._awaits_joystick,
+            is_disturbed=self._is_disturbed,
+            is_exiting=bool(self._process.ends),
+        )
+
+    def _stop_for_good(self) -> None:
+        has_calls = bool(self.calls)
+        self._rover.stop()
+        if has_calls:
+            until_s = time.monotonic() + CALLS_END_S
+            while self.calls and (left_s := until_s - time.monotonic()) > 0:
+                self._bell.wait(left_s)
             self._rover.stop()
 
-    def _print(self, reason: str, command: _Command) -> None:
+    def _print(self, reason: str, command: Command) -> None:
         """Print why the rover has stopped, unless that may only be because the agent was away until now."""
         is_starting = command.is_withdrawn and command.at_s < self._connected_at_s
         if reason and is_starting and self._checked_at_s < self._connected_at_s + QUIET_S:
@@ -282,79 +352,33 @@ class Motors:
         if reason:
             print(f"the rover stops because {reason}\n", end="", flush=True)  # noqa: T201 - the agent's log is its output
 
-    def _time_to_check_s(self, command_at_s: float) -> float:
+    def _time_to_check_s(self, expires_at_s: float) -> float:
         """Return the time until the next timeout, unless that has passed or is far away."""
-        oldest_s = min(command_at_s, self._listened_at_s, self._reads.oldest_s())
-        due_at_s = min(oldest_s + self._timeout_s - CHECK_S, self._signal_expires_at_s)
+        oldest_s = min(self._listened_at_s, self._reads.oldest_s())
+        due_at_s = min(
+            expires_at_s, oldest_s + self._timeout_s - CHECK_S, self._signal_expires_at_s
+        )
         if due_at_s < self._checked_at_s:  # the rover has stopped for it
             return self._pause_s
         return min(max(due_at_s - time.monotonic(), 0), self._pause_s)
 
-    def _device_reasons(self, too_old_s: float) -> dict[str, object]:
-        if not self._is_connected() or self._listened_at_s < too_old_s:
+    def _device_reasons(self) -> dict[str, object]:
+        now_s = time.monotonic()
+        if not self._is_connected() or self._listened_at_s < now_s + CHECK_S - self._timeout_s:
             return self._deaf
-        return FROZEN if self._checked_at_s > self._signal_expires_at_s else self._stop_reasons
+        return FROZEN if now_s > self._signal_expires_at_s else self._stop_reasons
 
-    def _why_stop(
-        self, command: _Command, reasons: dict[str, object], too_old_s: float, *, is_moving: bool
-    ) -> str:
-        """Return the reason for which the rover must stop, or an empty string."""
-        if self._reads.oldest_s() < too_old_s:
-            return HANGING
-        if command.is_withdrawn and reasons is self._deaf:  # nothing is held back
-            return ""
-        if reasons and (reason := _why_blocked(command, reasons)):
-            return reason
-        if command.is_withdrawn:
-            is_ignored = self._unanswered_since_s < too_old_s and not self._awaits_joystick
-            return NO_COMMAND if is_ignored and not command.is_withdrawn_by_agent else ""
-        if not command.flaw and is_moving and command.at_s < too_old_s:
-            return self._why_late(too_old_s, is_by_hand=command.is_by_hand)
-        return command.flaw
-
-    def _why_late(self, too_old_s: float, *, is_by_hand: bool = False) -> str:
-        if is_by_hand:
-            return "joystick commands are no longer arriving"
-        if self._result_at_s < too_old_s:
-            return "inference results are no longer arriving"
-        return TOO_OLD
-
-    def _stopped_state(
-        self, command: _Command, reasons: dict[str, object], reason: str, too_old_s: float
-    ) -> _State:
-        """Return the state of motors that do not move. `reason` is that of `_why_stop`."""
-        if reason:
-            return _State(why=reason, fault=reason != _why_blocked(command, reasons))
-        if self._awaits_joystick:
-            return _State(why=AWAITS_JOYSTICK)
-        if command.is_withdrawn_by_agent:
-            return _State(why="the agent has stopped the motors")
-        if not command.is_withdrawn:
-            return _State(why=self._why_late(too_old_s, is_by_hand=command.is_by_hand), fault=True)
-        if max(self._result_at_s, self._released_at_s) < too_old_s:
-            return _State(why="the agent gets no inference results")
-        return _State()
-
-    def _report(self, reasons: dict[str, object], state: _State) -> None:
+    def _report(self, reasons: dict[str, object], state: State, call: str) -> None:
         """Tell the device what the motors do. Each change of its reasons gets its own answer."""
         answered, *reported = self._reported
-        awaits_joystick = self._awaits_joystick
-        is_repeated = state is _BY_HAND or state.fault or (state.why and not reasons)
-        is_due = is_repeated and self._checked_at_s >= self._reported_at_s + REPEAT_S
-        if is_due or reasons is not answered or [awaits_joystick, state] != reported:
-            self._reported = reasons, awaits_joystick, state
-            self._reported_at_s = self._checked_at_s
-            answer = {"stopped": "operator" in reasons, "awaits_joystick": awaits_joystick}
-            self._send_report(json.dumps(answer | state._asdict()))
-
-
-def _why_blocked(command: _Command, reasons: dict[str, object]) -> str:
-    """Return those of the device's reasons that block a command."""
-    return "; ".join(
-        str(reason)
-        for cause, reason in reasons.items()
-        if not (command.is_by_hand and cause in AUTOPILOT_CAUSES)
-    )
+        now_s, awaits_joystick = time.monotonic(), self._awaits_joystick
+        is_repeated = call or state is BY_HAND or state.fault or (state.why and not reasons)
+        is_due = is_repeated and now_s >= self._reported_at_s + REPEAT_S
+        if is_due or reasons is not answered or [awaits_joystick, state, call] != reported:
+            self._reported, self._reported_at_s = (reasons, awaits_joystick, state, call), now_s
+            is_stopped = "operator" in reasons and not call
+            answer = {"stopped": is_stopped, "awaits_joystick": awaits_joystick, **state._asdict()}
+            self._send_report(json.dumps(answer | ({"call": call} if call else {})))
 
 
 def _decode_reasons(payload: bytes) -> dict[str, object]:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from rover_control.errors import StoppedError
 from rover_control.process import start_thread
 
 if TYPE_CHECKING:
@@ -78,9 +79,12 @@ class Reads:
                 return 0
             self._reads += (read,)
         try:
-            sensor(*arguments)
-        finally:
-            self._remove(read)
+            try:
+                sensor(*arguments)
+            finally:
+                self._remove(read)
+        except StoppedError as error:
+            self._process.warn(str(error))
         return time.monotonic() - read.started_at_s
 
     async def read(self, sensor: Callable[[], Any]) -> Any:
@@ -135,6 +139,9 @@ class Reads:
                     return
                 read.started_at_s = time.monotonic()
             outcome = sensor(), None
+        except StoppedError as error:
+            outcome = None, None
+            self._process.warn(str(error))
         except Exception as error:  # noqa: BLE001 - `read` raises it again
             outcome = None, error
         finally:

@@ -8,11 +8,8 @@ thread too. No thread polls.
 from __future__ import annotations
 
 import contextlib
-import importlib
-import inspect
 import json
 import math
-import os
 import socket
 import sys
 import threading
@@ -20,14 +17,16 @@ import time
 import traceback
 from collections import deque
 from functools import partial
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from rover_control.agent import Agent, accepts, check, report_pose, sense_methods
+from rover_control.agent import Agent, check, report_pose, sense_methods, states_timeout
 from rover_control.connection import Address, Connection
-from rover_control.errors import UsageError
+from rover_control.errors import StoppedError, UsageError
+from rover_control.gate import Gate, GuardedRover
+from rover_control.hardware import build_hardware, hardware_class
 from rover_control.motors import MOTORS_TOPIC, STOP_TOPIC, Motors
+from rover_control.pace import Pace
 from rover_control.process import Bell, Process, start_thread
 from rover_control.reads import Reads
 from rover_control.report import REFUSED_TOPIC, Message, Report
@@ -81,7 +80,7 @@ def run(agent: type[Agent], *, username: str | None = None, password: str | None
     try:
         check_agent_class(agent)
         with contextlib.suppress(KeyboardInterrupt):  # Ctrl-C while the hardware is starting
-            hardware = hardware_class()(name or socket.gethostname())
+            hardware = build_hardware(hardware_class(), name or socket.gethostname())
             connect = partial(Connection, Address(name, port, username, password))
             Runner(agent, hardware, connect).run()
     except UsageError as error:
@@ -92,15 +91,6 @@ def check_agent_class(agent: object) -> None:
     """Raise `UsageError` unless the argument of `run` is an agent's class."""
     if Agent not in getattr(agent, "__mro__", ()):
         raise UsageError("pass the agent's class to `run`, and derive it from `Agent`")
-
-
-def hardware_class() -> Any:
-    """Import the class `Rover`, as `run` describes."""
-    is_real = os.environ.get("FLOCKMQ_PRETEND") != "1" and find_spec("real_hardware")
-    module = importlib.import_module("real_hardware" if is_real else "hardware")
-    if not hasattr(module, "Rover"):
-        raise UsageError(f"{module.__name__}.py needs a class `Rover`")
-    return module.Rover
 
 
 def describe_error(error: BaseException) -> str:
@@ -141,19 +131,6 @@ class _Device(NamedTuple):
     """The name of the reading from which it takes the pose."""
 
 
-class _GuardedRover:
-    """The hardware as an agent sees it. Its `drive` and `stop` go to the motor thread, so they bypass no rule."""
-
-    def __init__(self, hardware: object, **methods: Callable[..., None]) -> None:
-        vars(self).update(methods, _guarded_hardware=hardware)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._guarded_hardware, name)
-
-    def __setattr__(self, name: str, value: object) -> None:
-        setattr(self._guarded_hardware, name, value)
-
-
 class Runner:
     """The threads of one agent. `connect` opens a connection to its device, or raises `OSError`."""
 
@@ -170,18 +147,14 @@ class Runner:
         self._motors = motors = Motors(
             hardware, make_agent.timeout_s, process, reads, NOT_LISTENING
         )
-        self._acting: tuple[int, float] = 0, -math.inf
-        """The thread that calls `act`, and when its result arrived."""
+        self._gate = gate = Gate(hardware, motors, process)
         self._act_due_at_s = math.inf
         """When the running `act` counts as hanging."""
-        self._accepted_count = -1
-        """A number of arguments that the hardware's `drive` is known to take."""
-        self._agent = agent = make_agent(
-            _GuardedRover(hardware, drive=self._drive, stop=self._stop)
-        )
+        self._agent = agent = make_agent(GuardedRover(hardware, gate))
         check(agent)
         if agent.timeout_s != make_agent.timeout_s:
             raise UsageError("set timeout_s in the agent's class, not in its `__init__`")
+        self._pace = None if states_timeout(agent) else Pace(agent.step_s, agent.timeout_s)
         senses = sense_methods(agent) | ({"stick": self._steer} if motors.has_joystick else {})
         self._steps = Steps(agent.step_s, senses, self._locate, self, reads, process)
         self._device: _Device
@@ -255,6 +228,7 @@ class Runner:
                     results = self._on_introduction(connection, json.loads(message.payload))
             if not has_more:
                 motors.note_listening()
+                motors.report_call()
                 if self._newest:
                     self._has_result.ring()
 
@@ -337,36 +311,22 @@ class Runner:
 
     def _act(self, result: Result, at_s: float) -> None:
         """Call `act`. Its error ends the agent, so that a rollout rejects the version, unless a joystick is needed."""
-        self._acting, report = (threading.get_ident(), at_s), Report(self._device.readings)
+        report, version = Report(self._device.readings), result.message.get("version")
+        lasts_s = self._pace.note(at_s, version) if self._pace else self._agent.timeout_s
         self._act_due_at_s = time.monotonic() + self._agent.act_timeout_s
+        self._gate.begin_act(at_s, lasts_s, self._act_due_at_s)
         try:
             self._agent.act(result, report)
+        except StoppedError as error:
+            self._notices.append((str(error), ""))
         except Exception as error:
             if not self._motors.has_joystick:
                 raise
-            flaw = f"version {result.message.get('version')} cannot drive: {describe_error(error)}"
-            self._motors.drive((), at_s, flaw)
+            flaw = f"version {version} cannot drive: {describe_error(error)}"
+            self._motors.drive((), at_s, lasts_s, flaw)
         finally:
+            self._gate.end_act()
             self._act_due_at_s = math.inf
             if report.messages:
                 self.add(report)
                 self.flush()
-
-    def _stop(self) -> None:
-        self._motors.stop(is_by_model=self._acting[0] == threading.get_ident())
-
-    def _drive(self, *command: Any, **named: Any) -> None:
-        thread, at_s = self._acting
-        if thread != threading.get_ident():
-            raise UsageError(
-                "call `drive` only in `act`, so that each command comes from a recent result"
-            )
-        if named or len(command) != self._accepted_count:
-            if named or not accepts(self._hardware.drive, *command):
-                names = ", ".join(inspect.signature(self._hardware.drive).parameters)
-                raise UsageError(
-                    f"the rover's `drive` takes ({names}) by position, but has got {(*command, *named.items())!r:.80}; "
-                    "pass a list of values as `*values`"
-                )
-            self._accepted_count = len(command)
-        self._motors.drive(command, at_s)

@@ -8,6 +8,7 @@ import sys
 import threading
 from typing import TYPE_CHECKING, Final
 
+from rover_control.errors import StoppedError
 from rover_control.process import start_thread
 
 if TYPE_CHECKING:
@@ -34,16 +35,26 @@ SIGNAL_DELAY_S: Final = 1
 def supervise(agent: Callable[[], None], process: Process, motors: Motors, reads: Reads) -> None:
     """Run an agent and its motors in threads. Raise the first error, after the motors have stopped."""
 
-    def run_agent() -> None:
-        agent()
-        process.end()
+    def run_to_end(function: Callable[[], None]) -> None:
+        try:
+            function()
+        except StoppedError as error:  # the process cannot go on without this thread
+            process.end(error)
+        else:
+            process.end()
 
-    threading.excepthook = lambda failure: process.end(failure.exc_value)
+    def on_failure(failure: threading.ExceptHookArgs) -> None:
+        if isinstance(failure.exc_value, StoppedError):
+            process.warn(f"a thread has ended: {failure.exc_value}")
+        else:
+            process.end(failure.exc_value)
+
+    threading.excepthook = on_failure
     has_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
     for number in SIGNALS + ([] if has_nohup else [signal.SIGHUP]):
         signal.signal(number, lambda *_: process.end())
-    motor_thread = start_thread(motors.run)
-    start_thread(run_agent)
+    motor_thread = start_thread(run_to_end, motors.run)
+    start_thread(run_to_end, agent)
     while not process.ends:
         process.has_ended.wait(SIGNAL_DELAY_S)
     motors.wake()

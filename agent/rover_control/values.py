@@ -21,6 +21,12 @@ def is_finite(command: tuple[Any, ...]) -> bool:
     return True
 
 
+def is_zero(command: tuple[Any, ...]) -> bool:
+    """Return whether a command consists of zeros."""
+    values = list(_values_in(command))
+    return bool(values) and all(isinstance(value, Number) and value == 0 for value in values)  # type: ignore[comparison-overlap]
+
+
 def floats_in(value: object) -> set[float]:
     """Return the floats in a value of any depth."""
     return {each for each in _values_in(value) if isinstance(each, float)}

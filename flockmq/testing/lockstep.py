@@ -74,15 +74,19 @@ class Program:
     Args:
         scheduler: Is shared by all programs that share objects.
         surroundings: Returns a context manager that is entered for each turn.
+        harmless: The exceptions that end only their own thread.
 
     Attributes:
         failure: Gets that exception as its result.
     """
 
     def __init__(
-        self, scheduler: Scheduler, surroundings: Callable[[], AbstractContextManager[object]]
+        self,
+        scheduler: Scheduler,
+        surroundings: Callable[[], AbstractContextManager[object]],
+        harmless: tuple[type[Exception], ...] = (),
     ) -> None:
-        self.scheduler, self.surroundings = scheduler, surroundings
+        self.scheduler, self.surroundings, self.harmless = scheduler, surroundings, harmless
         self.failure: asyncio.Future[BaseException] = scheduler.loop.create_future()
         self.threads: dict[LockstepThread, None] = {}
         self.is_killed = False
@@ -161,7 +165,7 @@ class LockstepThread:
     def _run(self) -> None:
         _own.thread = self
         try:
-            with suppress(_Killed):
+            with suppress(_Killed, *self.program.harmless):
                 self._function()
         except BaseException as error:  # noqa: BLE001 - it ends the program, as `sys.exit` does too
             self._error = error

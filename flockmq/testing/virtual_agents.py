@@ -28,7 +28,8 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.short_forms import is_camera
 from rover_control.agent import accepts
 from rover_control.connection import Address, Connection
-from rover_control.runner import Runner, check_agent_class, describe_error, hardware_class
+from rover_control.hardware import build_hardware, hardware_class
+from rover_control.runner import Runner, check_agent_class, describe_error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -126,7 +127,7 @@ class VirtualAgents:
                 raise ConfigError(
                     "`Rover` of hardware.py must take the simulator: `def __init__(self, name, simulator=None)`"
                 )
-            self.hardware[rover] = hardware(*arguments)
+            self.hardware[rover] = build_hardware(hardware, *arguments)
             runner = Runner(agent, self.hardware[rover], connect)
             on_ready()
             runner.run_unsupervised()
@@ -153,7 +154,7 @@ class VirtualAgents:
             (rover_control, "Control", _refuse),
         ]
         surroundings = _Surroundings(self._folder, self._modules, attributes)
-        program = Program(self._scheduler, lambda: surroundings)
+        program = Program(self._scheduler, lambda: surroundings, (rover_control.StoppedError,))
         try:
             program.start_thread(main)
             error = await program.failure

@@ -28,12 +28,6 @@ def test_model_does_not_take_over_from_a_silent_joystick(control, motors, clock)
         assert motors.turn() == commands
 
 
-@pytest.mark.parametrize("stick", [0, 0.5, "left", b"left", {"left": 1, "right": 2}])
-def test_stick_may_give_a_single_value(control, motors, stick):
-    control.steer(stick)
-    assert motors.turn() == [(stick,)]
-
-
 async def test_joystick_hands_over_again_after_each_connect(control, motors, clock, capsys):
     control.steer(None)
     control.drive(1)
@@ -95,3 +89,8 @@ def test_stick_method_declares_a_joystick(make_rover, has_joystick):
     motors.control.drive(1)
     assert motors.turn() == ([] if has_joystick else [(1,)])
     motors.exit()
+
+
+def test_bytes_are_a_single_value(control, motors):
+    control.steer(b"left")
+    assert motors.turn() == [(b"left",)]

@@ -1,11 +1,10 @@
 """The agent tells its device what the motors follow, and the motor thread wakes only when something is due."""
 
-import math
-
 import pytest
 
-from rover_control.motors import CHECK_S, NO_COMMAND, NOT_FINITE, PAUSE_S, QUIET_S
-from tests.agent.rover_control.rig import TIMEOUT_S, Client
+from rover_control.decision import CHECK_S, NO_COMMAND
+from rover_control.motors import PAUSE_S, QUIET_S
+from tests.agent.rover_control.rig import Client
 
 
 @pytest.fixture
@@ -24,28 +23,6 @@ def states(motors, mqtt, clock):
         return [(each["follows"], each["why"], each["fault"]) for each in await mqtt.reports()]
 
     return states
-
-
-async def test_motors_say_what_they_follow(control, mqtt, states):
-    assert await states() == [("nothing", "", False)]
-    assert await states(TIMEOUT_S) == [("nothing", "the agent gets no inference results", False)]
-    for command, state in (
-        (lambda: control.drive(1), ("model", "", False)),
-        (lambda: control.drive(math.nan), ("nothing", NOT_FINITE, True)),
-        (control.stop, ("nothing", "the agent has stopped the motors", False)),
-        (lambda: control.steer(1), ("joystick", "", False)),
-        (lambda: mqtt.receive(b'{"operator": "Ann"}'), ("nothing", "Ann", False)),
-    ):
-        command()
-        assert await states() == [state]
-
-
-async def test_reason_is_repeated_while_it_holds(control, states):
-    control.drive(1)
-    await states()
-    assert await states(1) == []
-    late = [("nothing", "inference results are no longer arriving", True)]
-    assert [await states(1), await states(0.5), await states(0.5)] == [late, [], late]
 
 
 @pytest.mark.parametrize("has_stopped", [False, True])

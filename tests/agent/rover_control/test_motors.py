@@ -1,38 +1,12 @@
-"""Which commands reach the motors, and when the rover stops."""
+"""`Control` stops its rover as an `Agent` does. test_decision.py has the rules that need nothing of its own client."""
 
 import asyncio
-import math
-from dataclasses import make_dataclass
-from decimal import Decimal
-from types import SimpleNamespace
 
-import numpy as np
 import pytest
 
 import rover_control
 from flockmq.testing import until
 from tests.agent.rover_control.rig import TIMEOUT_S, Client
-
-
-def test_first_and_last_command_is_a_stop_and_a_waiting_one_is_dropped(control, motors):
-    assert motors.first_commands == ["stop"]
-    assert motors.turn() == []
-    control.drive(1)
-    assert motors.exit() == ["stop"]
-
-
-@pytest.mark.parametrize(
-    "command", [(0.5,), ((0.1, 0.5),), (0.1, 0.5), ({"left": 1},), ("nan", b"", True, 10**400)]
-)
-def test_command_is_any_value(control, motors, command):
-    control.drive(*command)
-    assert motors.turn() == [command]
-
-
-def test_motors_get_only_the_newest_command_and_only_once(control, motors):
-    control.drive(1)
-    control.drive(2)
-    assert [motors.turn(), motors.turn()] == [[(2,)], []]
 
 
 @pytest.mark.parametrize(
@@ -50,12 +24,6 @@ def test_rover_stops_before_its_command_times_out(control, motors, clock, capsys
     assert motors.turn() == [(2,)]
 
 
-def test_command_that_has_timed_out_behind_a_slow_one_is_dropped(control, motors, clock):
-    control.drive(1)
-    clock.now_s += TIMEOUT_S
-    assert motors.turn() == []
-
-
 @pytest.mark.parametrize("method", ["drive", "steer"])
 @pytest.mark.parametrize("delay_s", [0, 2 * TIMEOUT_S])
 def test_deliberate_stop_is_not_logged_as_a_fault(control, motors, clock, capsys, method, delay_s):
@@ -69,12 +37,6 @@ def test_deliberate_stop_is_not_logged_as_a_fault(control, motors, clock, capsys
     assert capsys.readouterr().out == ""
     getattr(control, method)(2)
     assert motors.turn() == [(2,)]
-
-
-def test_stop_withdraws_a_waiting_command(control, motors):
-    control.drive(1)
-    control.stop()
-    assert motors.turn() == []
 
 
 def test_rover_has_stopped_before_the_reason_is_printed(control, motors, clock, monkeypatch):
@@ -127,24 +89,6 @@ async def test_hanging_read_is_named_before_the_missing_commands(control, motors
     await read
 
 
-async def test_device_stops_the_rover_from_the_connect_on(control, motors, capsys):
-    await control.obey(mqtt := Client(b'{"model": "it is dark"}'))
-    for commands in ["stop"], []:
-        control.drive(1)
-        assert motors.turn() == commands
-    assert capsys.readouterr().out == "the rover stops because it is dark\n"
-    mqtt.receive(b"")
-    control.drive(2)
-    assert motors.turn() == [(2,)]
-
-
-async def test_command_from_during_a_stop_is_never_carried_out(control, motors):
-    await control.obey(mqtt := Client(b'{"operator": "an operator says so"}'))
-    control.drive(1)
-    mqtt.receive(b"{}")
-    assert motors.turn() == []
-
-
 async def test_device_wakes_the_motors_for_a_stop(control, motors):
     await control.obey(mqtt := Client(b"{}"))
     control.drive(1)
@@ -154,28 +98,6 @@ async def test_device_wakes_the_motors_for_a_stop(control, motors):
     mqtt.receive(b'{"operator": "an operator says so"}')
     assert motors.is_set()
     mqtt.receive(b"{}")
-    assert motors.turn() == ["stop"]
-
-
-async def test_hand_moves_a_blind_rover_but_not_one_that_an_operator_has_stopped(control, motors):
-    await control.obey(mqtt := Client(b'{"model": "it is dark"}'))
-    control.steer([1])
-    assert motors.turn() == [(1,)]
-    mqtt.receive(b'{"model": "it is dark", "operator": "an operator says so"}')
-    for commands in ["stop"], []:
-        control.steer([2])
-        assert motors.turn() == commands
-    mqtt.receive(b"{}")
-    control.steer([3])
-    assert motors.turn() == [(3,)]
-
-
-@pytest.mark.parametrize("payload", [b"stop", b"[]", b'{"operator": ""}', b"\xff"])
-async def test_reason_that_is_not_understood_stops_the_rover(control, motors, payload):
-    await control.obey(mqtt := Client(b"{}"))
-    control.drive(1)
-    assert motors.turn() == [(1,)]
-    mqtt.receive(payload)
     assert motors.turn() == ["stop"]
 
 
@@ -237,14 +159,6 @@ async def test_rover_stops_while_its_agent_blocks_the_connections_event_loop(mot
     assert motors.turn(is_agent_blocked=True) == [(2,)]
 
 
-async def test_joystick_works_while_a_booted_rover_waits_for_its_fleet(control, motors):
-    await control.obey(Client(b'{"start": "it does not know yet"}'))
-    control.drive(1)
-    assert motors.turn() == ["stop"]
-    control.steer([2])
-    assert motors.turn() == [(2,)]
-
-
 async def test_operators_stop_is_acknowledged_only_after_the_motors_have_stopped(control, motors):
     async def acknowledgements():
         return [report["stopped"] for report in await mqtt.reports()]
@@ -258,34 +172,6 @@ async def test_operators_stop_is_acknowledged_only_after_the_motors_have_stopped
         assert await acknowledgements() == [True]
     motors.turn()
     assert await acknowledgements() == []
-
-
-@pytest.mark.parametrize("method", ["drive", "steer"])
-@pytest.mark.parametrize(
-    "value",
-    [
-        math.nan,
-        -math.inf,
-        np.float32("nan"),
-        np.longdouble("inf"),
-        np.array([[0, np.inf]], "float16"),
-        Decimal("NaN"),
-        [0.5, None],
-        {"wheels": [(0, np.array(np.nan))]},
-        SimpleNamespace(left=math.nan),
-        make_dataclass("Twist", ["turn"], slots=True)(math.nan),
-    ],
-    ids=repr,
-)
-def test_value_that_is_not_finite_stops_the_rover(control, motors, capsys, method, value):
-    getattr(control, method)(1)
-    assert motors.turn() == [(1,)]
-    for commands in ["stop"], []:
-        getattr(control, method)(value)
-        assert motors.turn() == commands
-    assert capsys.readouterr().out == f"the rover stops because {rover_control.motors.NOT_FINITE}\n"
-    getattr(control, method)(np.float32(2))
-    assert motors.turn() == [(2,)]
 
 
 @pytest.mark.parametrize("method", ["drive", "steer"])
@@ -324,3 +210,27 @@ async def test_repeated_signal_causes_no_answer_output_or_wake_up(
         control.drive(1)
         assert "stop" not in motors.turn(is_device_frozen=True)
     assert (await mqtt.reports(), capsys.readouterr().out) == ([], "")
+
+
+async def test_read_waits_for_the_stop_before_it(control, motors):
+    control.drive(1)
+    assert motors.turn() == [(1,)]
+    control.stop()
+    read = asyncio.create_task(control.read(control.rover.quick))
+    await asyncio.sleep(0)
+    assert not control._reads._reads
+    assert (motors.turn(), await read) == (["stop"], "quick")
+
+
+async def test_method_may_not_drive_during_a_stop_and_the_agent_goes_on(control, motors, capsys):
+    def turn():
+        control.rover.drive(7)
+        return "turned"
+
+    await control.obey(mqtt := Client(b"{}"))
+    mqtt.receive_result(1)
+    motors.turn()
+    assert (await control.read(turn), motors.turn()) == ("turned", [(7,)])
+    mqtt.receive(b'{"operator": "an operator says so"}')
+    assert (await control.read(turn), turn(), motors.turn()) == (None, "turned", ["stop"])
+    assert "may not drive, because an operator says so" in capsys.readouterr().out

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from rover_control.motors import NOT_FINITE, TOO_OLD
+from rover_control.decision import NOT_FINITE, TOO_OLD
 from tests.agent.rover_control.rig import TIMEOUT_S, Client
 
 STEP_S = 0.125

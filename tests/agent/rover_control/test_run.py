@@ -136,6 +136,17 @@ def test_agent_continues_after_an_error_that_it_catches(run, control):
     assert ends == [(OSError,)]
 
 
+def test_thread_that_a_stop_has_ended_does_not_end_the_agent(run, control, rover, capsys):
+    async def story():
+        control._motors.set_stop_reasons({"model": "it is dark"})
+        (thread := threading.Thread(target=rover.drive, args=[7])).start()
+        thread.join()
+
+    run(story, returns=True)
+    assert (7,) not in rover.commands
+    assert "a thread has ended" in capsys.readouterr().out
+
+
 def test_hanging_command_is_reported_at_the_exit(run, control, rover, process, monkeypatch):
     async def story():
         rover.drive = rover.slow

@@ -47,6 +47,8 @@ class MotorsReport(msgspec.Struct):
     """Why they follow nothing."""
     fault: bool = False
     """Whether that reason needs a repair."""
+    call: str = ""
+    """The running call into the hardware that keeps the agent from confirming a stop."""
 
 
 class IdleMotors:
@@ -54,6 +56,7 @@ class IdleMotors:
 
     def __init__(self) -> None:
         self._why, self._is_fault = "", False
+        self._call = ""
         self._since_s = self._heard_s = -math.inf
         self.are_reported = False
         """Whether an agent has ever said what the motors follow."""
@@ -65,6 +68,12 @@ class IdleMotors:
         if not self._why or now_s > self._heard_s + VALID_S:
             self._since_s = now_s
         self._why, self._is_fault, self._heard_s = why[:TEXT_CHARACTERS_MAX], report.fault, now_s
+        self._call = "" if report.stopped else report.call
+
+    def running_call(self, now_s: float) -> str:
+        """Return a sentence that names the call which delays a stop; empty if there is none."""
+        is_running = self._call and now_s <= self._heard_s + VALID_S
+        return f"its agent's call of `{self._call}` is still running" if is_running else ""
 
     def why(self, now_s: float) -> str:
         """Return why the motors do not follow the model; empty if they do, or if that is not known."""

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq_agent.contract.local_topics import (
+    CALL_CAUSE,
     MODEL_CAUSE,
     MOTORS_CAUSE,
     MOTORS_TOPIC,
@@ -162,8 +163,9 @@ class StopSignalPart(Part):
 
     def _reasons(self) -> dict[str, str]:
         """Return why the robot does not follow its model, by cause."""
-        why = self._idle_motors.why(time.monotonic())
-        return self._permit.reasons | ({MOTORS_CAUSE: why} if why else {})
+        motors, now_s = self._idle_motors, time.monotonic()
+        reported = {MOTORS_CAUSE: motors.why(now_s), CALL_CAUSE: motors.running_call(now_s)}
+        return self._permit.reasons | {cause: why for cause, why in reported.items() if why}
 
     def _state(self) -> tuple[str, dict[str, str], tuple[str, ...]]:
         """Return `stop`, `stop_reasons` and `orders` of the device's resources."""

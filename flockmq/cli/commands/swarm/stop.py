@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq.cli.connection.connect import connect
 from flockmq.cli.output.text import print_line, printable
 from flockmq_agent.contract.errors import NoDevice, SettingError
-from flockmq_agent.contract.local_topics import MOTORS_TOPIC, START_CAUSE
+from flockmq_agent.contract.local_topics import CALL_CAUSE, MOTORS_TOPIC, START_CAUSE
 from flockmq_agent.contract.members import Member, read_member, robots_among
 from flockmq_agent.contract.messages import PayloadInvalid, Resources, decode
 from flockmq_agent.contract.payloads.resources import STOP_OFF, STOP_ON
@@ -93,6 +93,14 @@ class Confirmations:
     def awaited(self) -> list[str]:
         """Return the robots that have not answered yet."""
         return [robot for robot in self._robots() if not self._has_answered(robot)]
+
+    def describe_awaited(self) -> str:
+        """Return the names of those robots, each with the call into its hardware that delays it."""
+        calls = {name: its.stop_reasons.get(CALL_CAUSE) for name, its in self._resources.items()}
+        return ", ".join(
+            f"{robot} ({printable(call)})" if (call := calls.get(robot)) else robot
+            for robot in self.awaited()
+        )
 
     def confirmed(self) -> list[str]:
         """Return the robots whose motors have stopped; after `go`, those that no operator holds any more."""
@@ -190,6 +198,11 @@ def _why_uninformed(*, is_stop: bool) -> str:
 def _why_not_stopped(resources: Resources) -> str:
     if resources.stop in {"", STOP_OFF}:
         return _why_uninformed(is_stop=True)
+    if call := resources.stop_reasons.get(CALL_CAUSE):
+        return (
+            f"it has the stop, but {printable(call)}, and may move it; repeat the command, and stop it by hand if "
+            "it moves"
+        )
     if resources.commands:
         values = ", ".join(
             f"{each.value:g} on {printable(each.topic)}" for each in resources.commands
@@ -283,11 +296,11 @@ async def _collect(client: DeviceClient, answers: Confirmations, until_s: float)
 
 
 async def _keep_printing_awaited(answers: Confirmations) -> None:
-    printed: list[str] = []
+    printed = ""
     while True:
         await asyncio.sleep(AWAITED_S)
-        if (awaited := answers.awaited()) and awaited != printed:
-            print_line(f"still waiting for {', '.join(awaited)}")
+        if (awaited := answers.describe_awaited()) and awaited != printed:
+            print_line(f"still waiting for {awaited}")
             printed = awaited
 
 
