@@ -1,7 +1,7 @@
 """A simulated rover that drives in a circle among three rocks. `swarm run`, pytest and Compose always use it.
 
 For a real rover, write a `Rover` class with the same four public methods in real_hardware.py. Boards then use that
-class instead. Give real motors a timeout of their own, because the agent cannot stop them if it is killed.
+class instead. Give real motors a timeout of their own, or they run on for seconds if the agent is killed.
 
 The agent calls `drive` and `stop` from one thread. At the same time, it calls `pose` and `visible_rocks` from two other
 threads. If these methods share a serial port, guard it with a lock.

@@ -150,6 +150,15 @@ echo 'print("heartbeats")' >flockmq_agent/cli/board/installer_steps.py
 
 
 @pytest.mark.slow
+def test_upgrade_without_a_folder_renews_the_agents_service_and_keeps_its_user(machine, tmp_path):
+    done(machine.install(make_wheel(tmp_path, "1")))
+    done(machine.shell(ADD_WORKING_AGENT))
+    done(machine.install(make_wheel(tmp_path, "2")))
+    unit = done(machine.shell("cat /etc/systemd/system/flockmq-agent.service"))
+    assert "\nExecStopPost=" in unit and "\nUser=flockmq\n" in unit
+
+
+@pytest.mark.slow
 def test_previous_version_returns_if_the_agent_ends_with_the_new_one(machine, tmp_path):
     done(machine.install(make_wheel(tmp_path, "1")))
     done(machine.shell(ADD_WORKING_AGENT))

@@ -315,4 +315,22 @@ class Agents:
                 await self._report_crash(rover, ending)
             if ending.is_broken:
                 await _wait_until_cancelled()
-            await asyncio.sleep(AWAY_S)
+            with self._stopping_motors(rover) if ending.status < 0 else contextlib.nullcontext():
+                await asyncio.sleep(AWAY_S)
+
+    @contextlib.contextmanager
+    def _stopping_motors(self, rover: str) -> Iterator[None]:
+        """Stop the motors of an agent that was killed, as a board does. That may take until the block ends."""
+        temporary = str(self._directory / f"{rover}.tmp")
+        with subprocess.Popen(  # noqa: S603 - it runs the user's own hardware
+            [sys.executable, "-BPm", "rover_control.stop_motors", rover],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,  # the hardware prints the same when the agent starts again
+            stderr=subprocess.DEVNULL,
+            cwd=self._script.parent,
+            env={**os.environ, **self._simulator.environment, "TMPDIR": temporary},
+        ) as process:
+            try:
+                yield
+            finally:
+                process.kill()

@@ -43,6 +43,27 @@ async def test_many_edits_in_a_row_raise_no_alarm(tmp_path):
             await asyncio.gather(running, return_exceptions=True)
 
 
+HARDWARE = """
+class Rover:
+    def __init__(self, name): self.name = name
+    def stop(self): open(f"stopped-{self.name}", "w").close()
+"""
+
+
+@pytest.mark.slow
+async def test_motors_of_a_killed_agent_are_stopped(tmp_path):
+    (script := tmp_path / "agent.py").write_text("import os; os.kill(os.getpid(), 9)")
+    (tmp_path / "hardware.py").write_text(HARDWARE)
+    async with Device({"device": "r1", "broker": {"port": 0}}) as device:
+        ports = {"r1": SimpleNamespace(amqtt=device.node.port)}
+        running = asyncio.create_task(Agents(script, tmp_path, ports, print, print).run())
+        try:
+            await until((tmp_path / "stopped-r1").exists, "the stop")
+        finally:
+            running.cancel()
+            await asyncio.gather(running, return_exceptions=True)
+
+
 async def test_restart_is_announced_in_full_before_and_after_the_agents_stop(tmp_path, monkeypatch):
     async def announce(_rover):
         for _ in range(20):  # a cancelled client would print a traceback
