@@ -3,8 +3,9 @@ FROM python:3.11-slim-bookworm
 ENV PYTHONUNBUFFERED=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore
 WORKDIR /swarm
 
-# These packages are also installed on a board.
-RUN pip install "aiomqtt>=2.5,<3" numpy
+# These packages are also installed on a board. `rover_control` relies on details of the two MQTT clients, so they have
+# the versions in flockmq's constraints.txt.
+RUN pip install aiomqtt==2.5.1 paho-mqtt==2.2.1 numpy
 
 # .dockerignore includes only what pip needs, so editing the agent does not reinstall the packages.
 COPY . .

@@ -107,3 +107,9 @@ def test_every_imported_package_is_declared():
                 for name in unknown & {name.partition(".")[0] for name in imported_packages(text)}:
                     missing[name] = str(path.relative_to(ROOT))
     assert not missing, "add them to pyproject.toml"
+
+
+@pytest.mark.parametrize("package", ["aiomqtt", "paho-mqtt"])
+def test_agent_image_has_the_tested_mqtt_clients(package):
+    (pin,) = re.findall(rf"(?m)^{package}==\S+", (ROOT / "constraints.txt").read_text())
+    assert pin in (ROOT / "deploy/swarm/Dockerfile").read_text().split()
