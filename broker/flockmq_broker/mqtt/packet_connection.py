@@ -15,6 +15,7 @@ import socket
 from typing import Final, cast
 
 from flockmq_broker.base.errors import MalformedPacket
+from flockmq_broker.base.runtime.aborting import abort, unacknowledged_bytes
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.limits import PACKET_BYTES_MAX
 
@@ -47,16 +48,21 @@ class PacketConnection(asyncio.Protocol, abc.ABC):
         """Bytes that the kernel has not accepted yet."""
         return self._transport.get_write_buffer_size() if self._transport else 0
 
+    @property
+    def undelivered_bytes(self) -> int:
+        """Bytes that the broker's machine has not acknowledged, those in the kernel included."""
+        return self.unsent_bytes + unacknowledged_bytes(self._transport) if self._transport else 0
+
     def write(self, data: bytes) -> None:
         """Write whole packets."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(data)
 
     def abort(self) -> None:
-        """Close at once. Unsent bytes are lost."""
+        """Close at once. Bytes that have not arrived are lost, also those that the kernel holds."""
         # asyncio's `abort` raises AttributeError once `close` has sent the rest of the buffer and ended the connection.
         if self._transport is not None and not self._is_lost:
-            self._transport.abort()
+            abort(self._transport)
 
     def pause(self, *, paused: bool) -> None:
         """Stop or resume reading, so that the broker waits. Packets that were read before are still handled."""

@@ -170,7 +170,9 @@ class DeviceClient(PacketConnection):
         """Flush pending data, and disconnect."""
         if self._ping is not None:
             self._ping.cancel()
-        if self._transport is not None:
+        if error is not None and self.undelivered_bytes:
+            self.abort()  # or an order that has timed out could still arrive after the command has exited
+        elif self._transport is not None:
             self.write(packets.DISCONNECT_PACKET)
             self._transport.close()
             await asyncio.wait([self.closed], timeout=self._timeout_s)

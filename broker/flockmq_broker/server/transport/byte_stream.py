@@ -16,6 +16,7 @@ from typing import Final, cast
 
 from flockmq_broker.base.errors import MalformedPacket
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.aborting import abort
 from flockmq_broker.base.runtime.quickack import acknowledge_now, descriptor_of
 from flockmq_broker.base.runtime.read_delay import ReadDelay
 from flockmq_broker.base.token_bucket import TokenBuckets
@@ -133,7 +134,7 @@ class ConnectionTable:
         """Add a connection that lingers until its peer closes it."""
         self._lingering[stream] = transport
         if len(self._lingering) > self.limits.leaving_max:
-            self._lingering.pop(next(iter(self._lingering))).abort()
+            abort(self._lingering.pop(next(iter(self._lingering))))
 
     def remove(self, stream: "ByteStream") -> None:
         """Remove a connection that has closed."""
@@ -449,7 +450,7 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
             self._loop.call_soon(self._release)
             self._close_transport(self._transport, reason_sent=True)
         else:
-            self._transport.abort()
+            abort(self._transport)
 
     def close(self, reason: str, code: int | None = None, *, reason_sent: bool = False) -> None:
         """Release the session now, and close once everything written is sent, or after `_LINGER_S`.
@@ -473,7 +474,7 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         Otherwise the kernel would answer the peer's remaining data with a reset, and the peer might never read the
         reason.
         """
-        self._set_deadline(_LINGER_S, transport.abort)
+        self._set_deadline(_LINGER_S, lambda: abort(transport))
         if not reason_sent:
             # If asyncio's TLS transport is closed while it is closing, its other methods raise from then on.
             if isinstance(transport, LostTransport) or not transport.is_closing():

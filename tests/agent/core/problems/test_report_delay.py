@@ -36,7 +36,7 @@ async def test_silence_of_a_broker_counts_towards_the_tolerated_outage(
     tmp_path, monkeypatch, table, keys
 ):
     # The kernel acknowledges on real time, which would look like a slow link.
-    monkeypatch.setattr(mqtt_client.Client, "_all_unsent_bytes", lambda _: 0)
+    monkeypatch.setattr(mqtt_client.Client, "undelivered_bytes", 0)
     monkeypatch.setattr(mqtt_client, "IDLE_PING_FRACTION", 0)
     async with HostedBroker(Habits(mqtt5=False)) as broker, Cable(broker) as cable:
         config = {"device": "gate", "site": "farm", "state": str(tmp_path), "broker": {"port": 0}}

@@ -55,7 +55,7 @@ async def test_bridge_with_a_standby_pings_often(tmp_path):
 @pytest.mark.slow
 async def test_unacknowledged_message_reveals_a_dead_connection_before_the_keep_alive(monkeypatch):
     # The kernel acknowledges on real time, which would look like a slow link.
-    monkeypatch.setattr(Client, "_all_unsent_bytes", lambda _: 0)
+    monkeypatch.setattr(Client, "undelivered_bytes", 0)
     async with (
         HostedBroker(Habits()) as broker,
         Cable(broker) as cable,

@@ -12,15 +12,13 @@ what was sent before them. On failure: a broker that does not, or that sends any
 from __future__ import annotations
 
 import asyncio
-import fcntl
-import struct
-import termios
 import time
 from collections import deque
 from ssl import SSLError
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol
 
 from flockmq_broker.base.errors import MalformedPacket
+from flockmq_broker.base.runtime.aborting import deliver_briefly_at_close, discard_at_close
 from flockmq_broker.base.runtime.quickack import acknowledge_now, descriptor_of
 from flockmq_broker.base.runtime.read_delay import ReadDelay
 from flockmq_broker.base.runtime.time_limits import time_limit
@@ -56,6 +54,8 @@ TIMEOUT_S: Final = 5.0
 """The default time for an answer. Third-party brokers are often far away, behind a mobile network (an estimate)."""
 GROWN_TIMEOUT_S_MAX: Final = 20.0
 """Up to this, the time for connecting doubles after each timeout. Later, Linux repeats a SYN only after 16 s."""
+LAST_BYTES_S: Final = 2.0
+"""How long the kernel may resend after a DISCONNECT: a few times, but not after an outage."""
 PING_S: Final = 2.0
 """Interval of PINGREQ while somebody waits on the connection. It detects a broker that vanished without a FIN."""
 IDLE_PING_FRACTION: Final = 0.8
@@ -241,6 +241,7 @@ class Client(PacketConnection):
         """Send DISCONNECT, and close once it is written."""
         self.write(packets.DISCONNECT_PACKET)
         if self._transport is not None:
+            deliver_briefly_at_close(self._transport, LAST_BYTES_S)
             self._transport.close()
 
     async def wait_for_replies(self) -> None:
@@ -270,6 +271,7 @@ class Client(PacketConnection):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send CONNECT."""
         super().connection_made(transport)
+        discard_at_close(transport)  # after a kill, another gateway sends newer values
         self._descriptor = descriptor_of(transport)
         self.write(self._connect_packet)
 
@@ -335,7 +337,7 @@ class Client(PacketConnection):
         super().abandon()
 
     def _keep_alive(self) -> None:
-        now_s, unsent_bytes = self._loop.time(), self._all_unsent_bytes()
+        now_s, unsent_bytes = self._loop.time(), self.undelivered_bytes
         was_suspended = now_s - self._ping_due_s > SUSPENDED_S
         if self._paused or was_suspended or unsent_bytes < self._unsent_bytes:
             # The broker is still receiving a large message over a slow link, and answers after it. Or this device was
@@ -358,17 +360,6 @@ class Client(PacketConnection):
             self._pinged_s = self._loop.time()
         self._pings.append((time.monotonic(), answer))
         self.write(packets.PINGREQ_PACKET)
-
-    def _all_unsent_bytes(self) -> int:
-        """Return how many bytes the broker's machine has not acknowledged, those in the kernel included."""
-        sock = self._transport.get_extra_info("socket") if self._transport is not None else None
-        if sock is None:
-            return 0
-        try:
-            (queued,) = struct.unpack("i", fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)))
-        except (OSError, ValueError):  # the socket is closed, or the system does not support it
-            queued = 0
-        return self.unsent_bytes + int(queued)
 
     def resume_writing(self) -> None:
         """Notify the handler that there is room again."""
