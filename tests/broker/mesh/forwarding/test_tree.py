@@ -312,7 +312,7 @@ def test_heartbeats_that_wait_for_shared_frames_cause_no_grafts():
     assert grafts_after(4) == settled
 
 
-def poses_lost_in_a_ring(blocked_from):
+def poses_lost_in_a_ring(blocked_from, topic, delivery):
     devices = names(8)
     network = Network(devices, [(devices[at - 1], name) for at, name in enumerate(devices)], 0)
     network.run(3_000)
@@ -320,15 +320,24 @@ def poses_lost_in_a_ring(blocked_from):
         if number == blocked_from:
             parent, _ = network.devices["d04"].mesh._tree._paths["d00"]
             network.block(parent, "d04", blocked=True)
-        network.publish("d00", "flock/v1/town/sensor/d00/pose", b"%d" % number, **BEST_EFFORT)
+        network.publish("d00", topic, b"%d" % number, **delivery)
         network.run(100)
     return 70 - len(set(network.payloads("d04")))
 
 
 @pytest.mark.slow
 def test_repair_for_poses_does_not_allow_for_shared_frames():
-    """The repair begins with the next announcement, up to a second later. So the best case shows its own wait."""
-    assert min(map(poses_lost_in_a_ring, range(30, 40))) <= 2
+    """A reading is announced within a second, and the graft takes one more pose. Shared frames would add three."""
+    topic = "flock/v1/town/sensor/d00/pose"
+    lost = [poses_lost_in_a_ring(phase, topic, BEST_EFFORT) for phase in range(30, 40)]
+    assert min(lost) <= 2
+    assert max(lost) <= 11
+
+
+@pytest.mark.slow
+def test_repair_for_the_tracks_that_robots_avoid_is_quick_at_every_phase():
+    topic, delivery = "flock/v1/town/tracks/d00/pose", {"qos": 0, "priority": 2, "lifetime_ms": 999}
+    assert max(poses_lost_in_a_ring(phase, topic, delivery) for phase in range(30, 40)) <= 3
 
 
 def test_message_that_its_origin_has_only_announced_is_fetched():
