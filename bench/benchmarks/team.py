@@ -1,8 +1,9 @@
 """`team`: the rovers of `deploy/team` collect litter, and a team with named samples is timed.
 
-Scores come from virtual time, in the same yards for every system. `flockmq` is the folder's agent, config file and
-model on whole devices, and `flockmq-loss` loses 10 % of its packets. `perfect` and `none` are the same agent and model
-with ideal maps (`bench/team/ideal.py`), which the rovers share at once, or not at all. `--seed` runs only that yard.
+Scores come from virtual time, in the same yards for every system. `flockmq` is the folder in `LocalSwarm`, and
+`flockmq-loss` loses 10 % of its packets. In `perfect` and `none`, the same agents get their results from ideal maps
+(`bench/team/ideal.py`), which the rovers share at once, or not at all. `training` is the folder in `SwarmEnv`, which
+needs the extra `train`. `--seed` runs only that yard.
 
 The rows that end in `-real` run real processes in network namespaces, with mutual TLS (`bench/team/real.py`). They give
 the time from a pose to the motors, and the CPU time of all of a rover's processes and of its agent alone.
@@ -14,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from importlib.util import find_spec
 from statistics import fmean
 from typing import TYPE_CHECKING, Any, Final
 
@@ -31,7 +33,7 @@ if TYPE_CHECKING:
 __all__ = ["ROWS", "run"]
 
 ROWS: Final = (
-    "perfect", "none", "flockmq", "flockmq-loss", "flockmq-real", "released-real", "zenoh-real",
+    "perfect", "none", "flockmq", "flockmq-loss", "training", "flockmq-real", "released-real", "zenoh-real",
 )  # fmt: skip
 SEEDS: Final = range(1, 11)
 VIRTUAL_S: Final = 240.0
@@ -56,6 +58,9 @@ async def run(
     seeds = SEEDS[: 1 if quick else None] if seed is None else [seed]
     for row in in_parts([each for each in ROWS if each in (only or ROWS)]):
         system, _, variant = row.partition("-")
+        if system == "training" and not find_spec("pettingzoo"):
+            result.add(row, pieces_per_min="the extra `train` is not installed")
+            continue
         if variant != "real":
             loss = LOSS_PERCENT / 100 if variant else 0
             found[row] = await _score(seeds, system=system, loss=loss, seconds=seconds or VIRTUAL_S)
@@ -108,7 +113,5 @@ async def _score(seeds: Iterable[int], **settings: Any) -> dict[str, float]:
 
 async def _measure(**settings: Any) -> dict[str, float]:
     async with Processes() as processes:
-        figures: dict[str, float] = await processes.run_module(
-            "bench.team.measure", folder=str(processes.directory("run")), **settings
-        )
+        figures: dict[str, float] = await processes.run_module("bench.team.measure", **settings)
         return figures

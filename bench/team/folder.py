@@ -12,7 +12,7 @@ from bench.common.checkouts import SOURCE
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["FOLDER", "MODEL_FILE", "STEP_S", "load", "load_model"]
+__all__ = ["FOLDER", "SIMULATOR", "STEP_S", "load", "load_model"]
 
 FOLDER: Final = SOURCE / "deploy" / "team"
 MODEL_FILE: Final = "drive-1.onnx"
@@ -35,3 +35,6 @@ def load_model(folder: Path = FOLDER) -> onnxruntime.InferenceSession:
     options = onnxruntime.SessionOptions()
     options.intra_op_num_threads = 1
     return onnxruntime.InferenceSession(folder / MODEL_FILE, options)
+
+
+SIMULATOR: Final = load("shared_simulator")

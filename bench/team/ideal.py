@@ -1,4 +1,4 @@
-"""The baselines of `team`: the same agent, model and sensors, with an ideal map in place of a device.
+"""The baselines of `team`: the same agent, model and sensors, with an ideal map in place of the device's.
 
 The map asks the simulator which thing each detection is. So it knows a piece from its first detection, never confuses
 two, gets no false positives, and drops a missing piece at the first look. Only positions keep the sensors' errors, and
@@ -10,22 +10,25 @@ from __future__ import annotations
 
 import asyncio
 import cmath
-import json
-from typing import TYPE_CHECKING, Any, Final
+import time
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import numpy as np
 
-from bench.team.folder import load_model
-from bench.team.rover import SIMULATOR, VirtualRover
+from bench.team.folder import SIMULATOR, load_model
 from bench.team.score import free_points
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from rover_control.report import Message
+    from flockmq import Device
 
-__all__ = ["IdealMap", "IdealRover"]
+__all__ = ["IdealMap", "IdealRover", "Poses"]
 
+Poses: TypeAlias = dict[str, dict[str, Any]]
+"""The newest pose of every rover."""
+
+SITE: Final = "swarm"
 ROWS: Final = 3
 CELL_M: Final = 1.0
 FADING: Final = 0.8
@@ -41,7 +44,7 @@ class IdealMap:
         self.estimates: dict[str, dict[str, tuple[complex, float, float]]] = {}
         """By piece and rover: the position, its weight, and the time of the last detection."""
         self.finished: set[str] = set()
-        self.unsearched = {str(place): place for place in free_points(CELL_M)}
+        self.unsearched = {f"place-{at}": place for at, place in enumerate(free_points(CELL_M))}
         self.holders: dict[str, str] = {}
 
     def detect(self, piece: str, rover: str, place: complex, weight: float, now_s: float) -> None:
@@ -74,29 +77,36 @@ class IdealMap:
 
 
 class IdealRover:
-    """A rover whose agent talks to an ideal map. `poses` has the newest pose of every rover."""
+    """Runs the model of a rover in a `LocalSwarm` on an ideal map. The device itself must have no model."""
 
-    def __init__(
-        self, name: str, yard: Any, known: IdealMap, poses: dict[str, dict[str, Any]]
-    ) -> None:
+    def __init__(self, name: str, yard: Any, known: IdealMap, poses: Poses) -> None:
         self._name, self._yard, self._map, self._poses = name, yard, known, poses
-        self._model, self._now_s = load_model(), asyncio.get_running_loop().time
-        self.rover = VirtualRover(name, yard, "ideal", self._receive)
+        self._model = load_model()
 
-    def _receive(self, messages: list[Message]) -> None:
-        for message in messages:
-            *_, name, verb = message.topic.split("/")
-            if verb in {"remove", "dismiss"}:
-                self._map.finish(name)
-            elif verb == "pose":
-                self._poses[self._name] = pose = json.loads(message.payload)
+    async def run(self, device: Device) -> None:
+        """Follow the agent's reports, and answer each pose with a result."""
+        home = f"flock/v1/{SITE}"
+        async with (
+            asyncio.TaskGroup() as group,
+            device.messages(f"{home}/sensor/{self._name}/pose") as poses,
+        ):
+            group.create_task(self._follow_removals(device))
+            async for message in poses:
+                self._poses[self._name] = pose = message.json()
                 self._map.claim(self._name, pose.get("claim"))
                 self._look()
-                self._decide(pose)
+                await device.publish(
+                    f"{home}/inference/{self._name}/drive", self._decide(pose), qos=0
+                )
+
+    async def _follow_removals(self, device: Device) -> None:
+        async with device.messages("local/flockmq/obstacle/+/+") as operations:
+            async for message in operations:
+                self._map.finish(message.topic.split("/")[-2])
 
     def _look(self) -> None:
         """Put a frame on the map."""
-        frame, known, now_s = self._yard.frame(self._name), self._map, self._now_s()
+        frame, known, now_s = self._yard.frame(self._name), self._map, time.monotonic()
         for thing, at in frame.seen:
             known.detect(str(thing.marker), self._name, frame.on_map(at), abs(at) ** -2, now_s)
         for thing in self._yard.things:
@@ -109,8 +119,8 @@ class IdealRover:
             if not SIMULATOR.is_visible(*frame.believed_pose, place)
         }
 
-    def _decide(self, pose: dict[str, Any]) -> None:
-        """Run the model, and give the agent its result."""
+    def _decide(self, pose: dict[str, Any]) -> dict[str, Any]:
+        """Run the model, and return its result."""
         place, to_own = _place(pose), cmath.rect(1, -pose["heading_rad"])
         holders, inputs, ids = self._map.holders, {}, {}
 
@@ -121,7 +131,7 @@ class IdealRover:
                 table[0, row] = *_pair((at - place) * to_own), *rest, 1
             return table
 
-        litter = self._map.litter(self._name, self._now_s())
+        litter = self._map.litter(self._name, time.monotonic())
         for name, goals in ("litter", litter), ("places", self._map.unsearched):
             free = [each for each in goals if holders.get(each, self._name) == self._name]
             free.sort(key=lambda each, goals=goals: abs(goals[each] - place))  # type: ignore[misc]  # binds the loop's value
@@ -137,7 +147,7 @@ class IdealRover:
         inputs["pose"] = np.array([[pose[each] for each in fields]], np.float32)
         names = [each.name for each in self._model.get_outputs()]
         outputs = [each.tolist() for each in self._model.run(None, inputs)]
-        self.rover.take({"outputs": dict(zip(names, outputs, strict=True)), "rows": ids})
+        return {"outputs": dict(zip(names, outputs, strict=True)), "rows": ids}
 
 
 def _nearest_of_solids(place: complex) -> list[complex]:

@@ -8,25 +8,21 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import os
 import signal
 import sys
-from pathlib import Path
 from typing import Any
 
 from bench.team import real, virtual
 
 
-def main(*, is_real: bool, folder: str, **settings: Any) -> dict[str, float]:
+def main(*, is_real: bool, **settings: Any) -> dict[str, float]:
     """Return the figures of a run."""
     if is_real:
         return asyncio.run(real.measure(**settings))
-    return virtual.measure(folder=Path(folder), **settings)
+    return virtual.measure(**settings)
 
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.ERROR)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.stdout.write(json.dumps(main(**json.loads(sys.argv[1]))) + "\n")
-    sys.stdout.flush()
-    os._exit(0)  # stopping the virtual devices takes long

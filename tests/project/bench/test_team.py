@@ -9,6 +9,8 @@ from bench.rovers import lab
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
+@pytest.mark.timeout(1_800)
 async def test_ideal_maps_collect_more_if_they_are_shared():
     found = (await team.run(quick=True, only=["perfect", "none"], seconds=40)).systems
     assert 0 < found["none"]["pieces_per_min"] < found["perfect"]["pieces_per_min"]
@@ -21,6 +23,13 @@ async def test_agent_on_whole_devices_goes_on_to_other_pieces():
     assert 24 - figures["never_collected"] > 4, "no rover has got to a second piece"
     assert figures["bumps"] == 0
     assert result.ratios.keys() == TARGETS["team"].keys()
+
+
+@pytest.mark.long
+async def test_training_environment_is_scored_too():
+    pytest.importorskip("pettingzoo")
+    result = await team.run(quick=True, only=["training"], seconds=8)
+    assert result.systems["training"]["pieces_per_min"] > 0
 
 
 @pytest.mark.long
