@@ -175,7 +175,8 @@ class SharedSets(StateWriter):
                 self._costs[name] = _QUOTA.cost(payload)
         else:
             device, key = message.topic.split("/")[-2:]
-            self._note_stamps(key, device, message.clock)
+            # The world may already have a later replica than that of the message.
+            self._note_stamps(key, device, self._local_device.node.retained.clock(message.topic))
             if (
                 not (message.rebuild or self._local_device.node.has_stopped)
                 and sum(self._costs.values()) > _QUOTA.safe_bytes / 2

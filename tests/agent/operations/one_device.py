@@ -68,7 +68,7 @@ class OneDevice:
             read_back=SimpleNamespace(prefixes=("earlier/",), merged_prefixes=(), listeners=[]),
             retained_value=self._retained.get, watch_events=lambda _: None,
             clock=lambda: clock(next(_CLOCKS)), ingress=SimpleNamespace(has_neighbours=lambda: False),
-            take_dated_events=dict,
+            take_dated_events=dict, retained=SimpleNamespace(clock=lambda _: clock(next(_CLOCKS))),
             clients=SimpleNamespace(list_clients=list),
             committed=self._committed, effects=SimpleNamespace(stored=self._committed, delays_clients=False),
             clock_state=SimpleNamespace(may_lag=False),
