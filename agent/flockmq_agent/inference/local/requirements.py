@@ -110,6 +110,7 @@ class ModelRequirements:
 
     def check(self) -> str:
         """Update the stop signal, and return why the model may give no result now; empty if it may."""
+        self._note_check()
         lacks = self._verdict(self.missing())
         return self.why_withheld() or lacks
 
@@ -120,6 +121,7 @@ class ModelRequirements:
 
     def checked(self, filled: FilledInput) -> FilledInput:
         """Return an input, marked as incomplete if it lacks a required source."""
+        self._note_check()
         self._needs = tuple(filled.basis.moments) if filled.basis else ()
         lacks = self._verdict(self._missing_from(filled.basis) if filled.basis else self.missing())
         checked_ns = filled.basis.at_ns if filled.basis else time.monotonic_ns()
@@ -127,6 +129,10 @@ class ModelRequirements:
         if self._timer is not None and checked_ns > self._checked_ns:
             self._check_after(checked_ns)
         return filled._replace(age=filled.age._replace(lacks=lacks)) if lacks else filled
+
+    def _note_check(self) -> None:
+        if self._own is not None:
+            self._own.note_check(time.monotonic_ns())
 
     def problems(self, model: str) -> Iterator[ProblemFinding]:
         """Yield the problems of the running model with this name."""

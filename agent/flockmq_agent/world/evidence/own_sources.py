@@ -4,6 +4,9 @@ The map and functions such as `min` leave a failed source out, so a blind robot 
 of its own sources are required, and none earns more time by being slow. A source that the config file names is required
 from the start. Any other, such as a program's scans, is required from its first message, also after the device's
 restart. A program that reports obstacles or writes shared state is judged by its heartbeats (`state/own_programs.py`).
+
+A refusal proposes a longer limit only for a source's own pauses. Stalls of the device, and the time that it needs to
+process a measurement, stop the robot too, but a longer limit for them would let it drive on old data.
 """
 
 from __future__ import annotations
@@ -35,6 +38,8 @@ SLOW_AFTER: Final = 2
 its robot does not move in jerks."""
 ADVISED_MS: Final = 5_000
 """The least limit that a refusal proposes."""
+STALL_NS: Final = 500_000_000
+"""A longer time between two checks is a stall of the device. Models and curves check at least twice as often."""
 TEXTS_MAX: Final = 256
 """Maximum cached texts of paths. Each decision checks the same few (an estimate)."""
 _MS: Final = 1_000_000
@@ -83,17 +88,33 @@ class _Source:
             f"{what} is older than {self._limit_ms} ms; if it is slow, or reports only changes, write "
             f"{line_for(name, self._advised_ms)}"
         )
+        self._why_delayed = (
+            f"{what} is older than {self._limit_ms} ms, because this device is short of CPU time or takes too long to "
+            "process it; reduce the device's load"
+        )
         self._deadline = Deadline.missing(f"{what} has not arrived since the start")
         self._measured_ns, self._expires_ns = -math.inf, math.inf
+        self._latency_ns = 0.0
+        """How old the newest measurement was when it arrived; 0 if nothing watched for its arrival."""
+        self._stalled_before_ns = 0
+        """For how long the device had stalled in all by then."""
+        self._watched_ns = -math.inf
+        """The time of this source's last check, on a clock that stops during stalls."""
         self._is_overdue = False
-        self._late_ages_ns: list[float] = []
-        """The age that each of the last late measurements has ended."""
+        self._late_ages_ns: list[float | None] = []
+        """The age that each of the last late measurements has ended; None if the device was to blame."""
 
-    def deadline(self, measured_ns: float, now_ns: int) -> Deadline:
-        """Note the newest measurement, and return until when the source counts."""
+    def deadline(self, measured_ns: float, now_ns: int, stalled_ns: int) -> Deadline:
+        """Note the newest measurement, and return until when the source counts. `stalled_ns` sums all stalls."""
+        was_watched = now_ns - stalled_ns - self._watched_ns <= STALL_NS
+        self._watched_ns = now_ns - stalled_ns
         if measured_ns > self._measured_ns:
-            ages_ns = [*self._late_ages_ns, now_ns - self._measured_ns] if self._is_overdue else []
+            latency_ns = now_ns - measured_ns if was_watched else 0.0
+            ages_ns = []
+            if self._is_overdue:
+                ages_ns = [*self._late_ages_ns, self._own_age_ns(now_ns, stalled_ns, latency_ns)]
             self._late_ages_ns, self._measured_ns = ages_ns[-SLOW_AFTER:], measured_ns
+            self._latency_ns, self._stalled_before_ns = latency_ns, stalled_ns
             self._expires_ns = measured_ns + self._limit_ms * _MS
             self._deadline = (
                 Deadline(self._expires_ns, self._why, self._what, measured_ns)
@@ -101,10 +122,27 @@ class _Source:
                 else Deadline.missing(self._describe_slowness())
             )
         self._is_overdue = self._expires_ns <= now_ns
+        if self._measured_ns > -math.inf and self._deadline.has_passed(now_ns):
+            # The next measurement may be under way, and take as long as the last one.
+            age_ns = self._own_age_ns(now_ns, stalled_ns, self._latency_ns)
+            if age_ns is None or (None in self._late_ages_ns and not self._is_overdue):
+                return self._deadline._replace(why=self._why_delayed)
         return self._deadline
 
+    def _own_age_ns(self, now_ns: int, stalled_ns: int, next_latency_ns: float) -> float | None:
+        """Return the newest measurement's age without unusual delays of the device; None if only they make it late."""
+        limit_ns = self._limit_ms * _MS
+        delay_ns = self._latency_ns + max(stalled_ns - self._stalled_before_ns, next_latency_ns)
+        pause_ns, usual_ns = now_ns - self._measured_ns - delay_ns, min(STALL_NS, limit_ns / 2)
+        if delay_ns > usual_ns and pause_ns <= limit_ns:
+            return None
+        return pause_ns + min(delay_ns, usual_ns)
+
     def _describe_slowness(self) -> str:
-        needed_ms = 1_000 * math.ceil(1.5 * min(self._late_ages_ns) / 1e9)
+        ages_ns = [age_ns for age_ns in self._late_ages_ns if age_ns is not None]
+        if len(ages_ns) < SLOW_AFTER:
+            return self._why
+        needed_ms = 1_000 * math.ceil(1.5 * min(ages_ns) / 1e9)
         self._advised_ms = max(self._advised_ms, needed_ms)
         line = self._line_for(self.name, self._advised_ms)
         return f"{self._what} keeps getting older than {self._limit_ms} ms; to accept that, write {line}"
@@ -140,12 +178,20 @@ class OwnSources:
         self._sources: dict[str, _Source] = {}
         self._observed_ns: dict[str, int] = {}
         """When each configured sensor made its newest observation."""
+        self._checked_ns: int | None = None
+        self._stalled_ns = 0
 
     @property
     def names(self) -> set[str]:
         """The names of all sources that are known so far, and of their sensors."""
         sources = [source.name for source in self._sources.values()]
         return {*sources, *self._sensors.names, *self._kinds}.union(*self._readings.values())
+
+    def note_check(self, now_ns: int) -> None:
+        """Note that the device is running. Call this before each check, whether or not it gets to the sources."""
+        if self._checked_ns is not None and now_ns - self._checked_ns > STALL_NS:
+            self._stalled_ns += now_ns - self._checked_ns
+        self._checked_ns = now_ns
 
     def note_observation(self, name: str, captured_ns: int) -> None:
         """Note an observation with this name, which may have no reading."""
@@ -157,7 +203,7 @@ class OwnSources:
             source = self._sources[what] = _Source(name, what, self._sensors, self._line_for)
         if state := self._blind_cameras.get(source.sensor):
             return Deadline.missing(f"the camera {self._world.device}/{source.sensor} is {state}")
-        return source.deadline(measured_ns, now_ns)
+        return source.deadline(measured_ns, now_ns, self._stalled_ns)
 
     def of_paths(self, paths: Iterable[ValuePath], now_ns: int) -> Iterator[Deadline]:
         """Yield the deadline of each own reading, result and agent behind some paths, also inside a function."""

@@ -40,6 +40,7 @@ class CurveRunner:
     def run_once(self) -> None:
         """Give the command the curve's value on the present floor."""
         world, curve, now_ns = self._world, self._curve, time.monotonic_ns()
+        self._own.note_check(now_ns)
         world.expire_until(now_ns)
         basis = FloorBasis(
             world.floors(), world.device, world.floor_state.own_pose, now_ns, [curve.need]

@@ -289,3 +289,56 @@ async def test_limit_that_applies_to_no_source_is_reported(moves_robot):
         await asyncio.sleep(1)
         assert "sensor_age_max_ms.snoar" in rig.problems
         assert ("sensor_age_max_ms.sonar" in rig.problems) != moves_robot
+
+
+def reasons(rig):
+    return [stop.why for stop in rig.emitted(StopEvent) if stop.why]
+
+
+def stall(seconds):
+    """Let time pass while the event loop does not run."""
+    asyncio.get_running_loop()._virtual.passed_ns += round(seconds * 1e9)
+
+
+async def test_device_that_stalls_is_blamed_instead_of_its_sensor():
+    async with robot() as rig:
+        for _ in range(4):
+            send(rig, lidar(ttl_ms=60_000))
+            await watch(rig, 0.3)
+            stall(12)
+            assert not any(await watch(rig, 0.1))
+        assert all("short of CPU time" in why and "write" not in why for why in reasons(rig))
+        await watch(rig, 3)  # the device runs again, and the sensor stays silent
+        assert "write sensor_age_max_ms.lidar = 5000" in why_stopped(rig)
+
+
+async def test_scans_that_take_long_to_process_get_no_longer_limit():
+    async with robot() as rig:
+        for delay_ms in (0, 1_000, 2_000, 6_000, 6_000, 6_000, 6_000):
+            await watch(rig, delay_ms / 1_000)
+            send(rig, lidar(delay_ms=delay_ms, ttl_ms=60_000))
+        assert not any(await watch(rig, 6))
+        assert "short of CPU time" in why_stopped(rig)
+        assert not any("to accept that" in why for why in reasons(rig))
+
+
+@pytest.mark.parametrize(
+    ("period_s", "stall_s", "advised_ms"), [(1.7, 0, 5_000), (7, 0, 11_000), (7, 20, 12_000)]
+)
+async def test_slow_sensor_gets_a_limit_for_its_own_pauses(period_s, stall_s, advised_ms):
+    async with robot("sensor/pi/sonar/x") as rig:
+        for _ in range(4):
+            send(rig, rig.reading(1, name="sonar"))
+            await watch(rig, period_s)
+            stall(stall_s)
+        assert f"to accept that, write sensor_age_max_ms.sonar = {advised_ms} " in why_stopped(rig)
+        assert not any("CPU" in why for why in reasons(rig))
+
+
+async def test_device_is_not_blamed_for_a_reading_that_was_old_before_its_model_ran():
+    async with Rig(fields("sensor/pi/sonar/x"), None, sensors()) as rig:
+        send(rig, rig.reading(1, name="sonar"))
+        await asyncio.sleep(2.5)
+        rig.activate(model())
+        await watch(rig, 0.5)
+        assert "write sensor_age_max_ms.sonar = 5000" in why_stopped(rig)
