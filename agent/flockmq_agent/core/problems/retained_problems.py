@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.problems.disagreement import some_of
 from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.world.floor.targets import DISMISSALS
+from flockmq_broker.api.topics import classify
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -32,11 +35,24 @@ class RetainedProblems:
             for topic, is_deleted in mesh.ahead.items()
             if is_deleted
         }
-        unordered = [
+        ahead = [
             topic
             for topic in mesh.ahead
             if now_s - self._deleted_s.get(topic, now_s) < DELETION_NAMED_S
+            and classify(topic).name != "lesson"  # it has one writer, whose stamps only rise
         ]
+        unordered = [topic for topic in ahead if not _is_of_map(topic)]
+        if len(unordered) < len(ahead):
+            yield ProblemFinding(
+                "values",
+                "the map can be out of date after a network split",
+                "a device's clock was ahead when it changed the map, or this device's clock is behind",
+                "set any clock that is still wrong; observers correct the map wherever they look again, and this "
+                "note ends when real time reaches the wrong timestamps",
+                NOTE,
+                about="map from the future",
+                after_s=SETTLED_S,
+            )
         if unordered:
             yield ProblemFinding(
                 "values",
@@ -55,3 +71,10 @@ class RetainedProblems:
                 "delete each of these values, or publish it again if it is right",
                 about="returned values",
             )
+
+
+def _is_of_map(topic: str) -> bool:
+    """Return whether a topic is a landmark or a dismissal. flockmq chooses these topics and their writers itself."""
+    levels = topic.split("/")
+    is_dismissal = levels[:2] == ["flock", "v1"] and levels[3:-1] == ["table", DISMISSALS]
+    return is_dismissal or classify(topic).name == "landmark"

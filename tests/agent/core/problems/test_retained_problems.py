@@ -6,7 +6,9 @@ import time
 import pytest
 
 from flockmq.testing import LocalFleet
+from flockmq_agent.contract.payloads.problem import BAD, NOTE
 from flockmq_agent.core.problems.retained_problems import DELETION_NAMED_S, RetainedProblems
+from flockmq_agent.world.floor.targets import DISMISSALS
 from sim.network import Network
 
 YEAR_MS = 365 * 86_400_000
@@ -44,6 +46,41 @@ def test_topic_is_named_while_its_stamp_is_in_the_future():
     network.set_wall_clock("a", skew_ms=YEAR_MS, synchronised=True)
     network.run(2_000)
     assert problems_of(network, "a", RetainedProblems()) == []
+
+
+def written_ahead(topic):
+    """Return two devices with right clocks, of which one has written a topic while its clock was an hour ahead."""
+    network = Network("ab", [("a", "b")])
+    network.run(3_000)
+    network.set_wall_clock("b", skew_ms=3_600_000, synchronised=True)
+    network.publish("b", topic, b"old", qos=1, retained=True)
+    network.run(2_000)
+    network.set_wall_clock("b", skew_ms=0, synchronised=True)
+    network.run(2_000)
+    return network
+
+
+def findings_of(network):
+    return list(RetainedProblems().findings(network.devices["a"].running.statistics(), 0.0))
+
+
+@pytest.mark.parametrize("topic", ["landmark/1-7", f"table/{DISMISSALS}/1-7"])
+def test_map_gets_a_note_that_does_not_ask_for_other_topics(topic):
+    (finding,) = findings_of(written_ahead(f"flock/v1/home/{topic}"))
+    assert (finding.level, finding.what) == (
+        NOTE,
+        "the map can be out of date after a network split",
+    )
+    assert "topics" not in finding.do
+
+
+def test_lesson_is_no_problem_since_only_its_device_writes_it():
+    assert findings_of(written_ahead("flock/v1/home/lesson/b/cat")) == []
+
+
+def test_record_of_a_program_is_still_a_problem():
+    (finding,) = findings_of(written_ahead("flock/v1/home/table/jobs/1"))
+    assert finding.level == BAD
 
 
 @pytest.mark.slow
