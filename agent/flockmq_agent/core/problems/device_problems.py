@@ -20,6 +20,7 @@ from flockmq_agent.contract.payloads.problem import (
     Problem,
 )
 from flockmq_agent.core.config.swarm_folder import config_files
+from flockmq_agent.core.problems.disagreement import some_of
 from flockmq_agent.core.problems.fleet_problems import fleet_problems
 from flockmq_agent.core.problems.lost_agent import LostAgentFolding
 from flockmq_agent.core.problems.overload import blame_cpu, overload_problems
@@ -98,7 +99,7 @@ class DeviceProblems:
         named = self._lost_agents.fold(_blame_inputs(named), fields.worker, now_ns / 1e9)
         self._own = frozenset((finding.kind, finding.device, finding.about) for finding in named)
         findings = blame_cpu([*fleet_problems(world, now_ns, without=world.device), *named])
-        explained = [_blame_path(finding, fields.black_holes) for finding in findings]
+        explained = [_blame_path(finding, fields) for finding in findings]
         problems = self._list.update(explained, now_ns / 1e9)
         self.now = _robots_first(problems, lone_device="" if neighbours else world.device)
         return self.now
@@ -160,10 +161,19 @@ def _robots_first(problems: tuple[Problem, ...], lone_device: str) -> tuple[Prob
     return tuple(sorted(problems, key=is_first, reverse=True))
 
 
-def _blame_path(finding: ProblemFinding, black_holes: list[str]) -> ProblemFinding:
-    """Correct the advice for a device that seems lost because its path drops large packets."""
-    if finding.kind == "device" and finding.device in black_holes:
+def _blame_path(finding: ProblemFinding, report: DeviceReport) -> ProblemFinding:
+    """Correct the advice for devices that only seem lost, because their path drops large packets or TCP."""
+    if finding.kind == "device" and finding.device in report.black_holes:
         return finding._replace(do="correct the MTU of the path to it")
+    if finding.kind == "alone" or (finding.kind, finding.what) == ("device", "is lost"):
+        heard = [
+            name
+            for name, why_not in report.datagrams.origins.items()
+            if not why_not and (finding.kind == "alone" or name == finding.device)
+        ]
+        if heard:
+            do = f"allow TCP between this device and {some_of(heard)} in the firewalls; datagrams still arrive"
+            return finding._replace(do=do)
     return finding
 
 

@@ -101,6 +101,19 @@ STAGED = [
         {"dial_failures": {"b": "no route"}, "black_holes": ["b"]}, (status("b"),),
     ),
     Staged(
+        "b is lost", "timed out", "allow TCP",
+        {"dial_failures": {"b": "timed out"}, "datagrams": {"origins": {"b": ""}}}, (status("b"),),
+    ),
+    Staged(
+        "b is lost", "timed out", "check its power",
+        {"dial_failures": {"b": "timed out"}, "datagrams": {"origins": {"b": "they have stopped", "c": ""}}},
+        (status("b"),),
+    ),
+    Staged(
+        "a: no link to any other device", "timed out", "allow TCP between this device and b",
+        {"dial_failures": {"b": "timed out"}, "datagrams": {"origins": {"b": ""}}},
+    ),
+    Staged(
         "a: the link to b is slow", "takes 500 ms", "check the network",
         {"links": [{"name": "b", "established": True, "rtt_ms": 500}]},
     ),
