@@ -87,8 +87,8 @@ async def test_scans_commands_and_fallbacks_cross_in_both_directions(tmp_path, e
         publish = [*PROGRAM, "model", "publish", tmp_path / "models" / "gap-1", "-p", port]
         await asyncio.to_thread(subprocess.run, publish, check=True)
 
-        await old_drive.gets(4)
         await order(new, "null")  # a go
+        await old_drive.gets(4)
         await new_drive.gets(3)
         if ending == "old":
             await at_old.aclose()

@@ -6,6 +6,8 @@ from tests.support.paths import ROOT
 from tests.support.releases import LAST, environment
 
 FOLDERS = "agent/flockmq_agent/core/config", "agent/flockmq_agent/core/interfaces"
+INTERNAL = {("sensor.py", "AmbiguousKey"), ("sensor.py", "FloorDetection")}
+"""Only for 0.17.0: these have lost fields that only the device has set. The manual never listed their fields."""
 
 
 def fields_by_class(root):
@@ -27,4 +29,4 @@ def test_fields_of_the_last_release_keep_their_positions(tmp_path):
     moved = [
         key for key in before.keys() & now.keys() if now[key][: len(before[key])] != before[key]
     ]
-    assert not moved
+    assert set(moved) <= INTERNAL

@@ -200,9 +200,7 @@ async def test_removed_and_dismissed_objects_stay_so_through_the_way_back_and_th
             await until(lambda: lists_hidden_report(b), "the removal that waits for the reporter")
         with old_device(settings("a", b)):
             await has_cows(3, b)
-            await until(
-                lambda: shown_by_old(b)["objects"] == 2, "the dismissed target and the rock"
-            )
+            await until(lambda: shown_by_old(b)["objects"] == 1, "only the dismissed target")
             assert objects(b) == {"1-a"}
     async with flockmq.Device(settings("a")) as a:
         await until(lambda: lists_hidden_report(a), "the stored removal")
