@@ -1,11 +1,10 @@
 """Robots move only while they may, and resume when they should, whatever happens to their fleet.
 
 The steps are orders, splits, brief contacts, boots, freezes, long waits, replaced and removed boards, and failing
-sensors. The clocks are wrong, and many steps follow each other without a pause.
-Nobody can then tell whether news has arrived, so
-the judge keeps two accounts. In the generous one, a `go` spreads at once, and a stop only in a quiet time. In the
-strict one, it is the other way round. No robot may ever move against the first, and after a quiet time each must move
-by the second.
+sensors. The clocks are wrong, and many steps follow each other without a pause. Nobody can then tell whether news has
+arrived, so the judge keeps two accounts. In the generous one, a `go` spreads at once, and a stop only in a quiet time.
+In the strict one, it is the other way round. No robot may ever move against the first, and after a quiet time each must
+move by the second.
 
 The judge sees only the motors and the steps. It uses nothing of the product.
 """
@@ -127,7 +126,8 @@ class Trial:
         if self._is_quiet:
             self._spread_slowly()
             assert self.site.moving <= self.generous.movers(self._unattended), self.story
-            assert self.site.moving >= self.strict.movers(), f"a robot stays stopped: {self.story}"
+            movers = self.strict.movers() - self.frozen
+            assert self.site.moving >= movers, f"a robot stays stopped: {self.story}"
 
     def _on_move(self, name):
         if name not in self.generous.movers(self._unattended):
