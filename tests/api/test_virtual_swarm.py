@@ -16,7 +16,7 @@ from flockmq import ConfigError, FlockmqError
 from flockmq.cli.apps.swarm.template import create_swarm
 from flockmq.testing import LocalFleet, LocalSwarm, lockstep, run, until
 from flockmq_agent.contract.errors import AgentError
-from sim.devices.releases import COMMITS, LAST
+from sim.devices.releases import COMMITS
 from tests.project.docs.pages import append, edit
 from tests.support.paths import ROOT
 
@@ -184,7 +184,7 @@ def test_folder_that_needs_real_time_is_told_what_to_change(folder, file, line, 
 
 @pytest.mark.slow
 def test_agent_with_its_own_client_is_told_what_to_change(folder):
-    show = "git", "show", f"{COMMITS[LAST]}:deploy/swarm/agent.py"
+    show = "git", "show", f"{COMMITS['0.16.0']}:deploy/swarm/agent.py"  # it uses `Control`
     (folder / "agent.py").write_bytes(subprocess.check_output(show, cwd=ROOT))
     with pytest.raises(ConfigError, match=r"agent of r1 cannot run on virtual time: .*`Agent`"):
         drive(folder)

@@ -69,4 +69,4 @@ class Site:
 
 def why_not(device, origin="camera"):
     """Return why a device gets no datagrams from an origin; empty if it does."""
-    return device.report().get("datagrams", {}).get("origins", {}).get(origin, "not wanted")
+    return device.report()["datagrams"]["origins"].get(origin, "not wanted")

@@ -1,4 +1,4 @@
-"""Both kinds of agent with slow or failing hardware: that of deploy/swarm, and the last release's, with `Control`."""
+"""Both kinds of agent with slow or failing hardware: that of deploy/swarm, and that of 0.16.0, with `Control`."""
 
 import asyncio
 import contextlib
@@ -17,7 +17,7 @@ import pytest
 from flockmq.testing import LocalFleet, until
 from flockmq_agent.core.parts.events import StopEvent
 from flockmq_agent.fleet.stop_signal.part import StopSignalPart
-from sim.devices.releases import COMMITS, LAST
+from sim.devices.releases import COMMITS
 from tests.agent.fleet.stop_signal.robots import STOP, order
 from tests.cli.apps.swarm.live import RunningAgent, rover_without_model
 from tests.project.docs.pages import append, edit
@@ -86,7 +86,8 @@ def kind(request):
 
 
 def file_of_release(path):
-    return subprocess.check_output(["git", "show", f"{COMMITS[LAST]}:{path}"], cwd=ROOT)
+    """Return a file of the last release whose template uses `Control`."""
+    return subprocess.check_output(["git", "show", f"{COMMITS['0.16.0']}:{path}"], cwd=ROOT)
 
 
 @pytest.fixture
@@ -301,7 +302,7 @@ async def test_device_stops_the_rover_at_once_and_also_after_a_restart_of_the_ag
 @slow
 @with_control
 @pytest.mark.parametrize("keeps_its_copy", [False, True])
-async def test_agent_of_the_last_release_drives_with_its_own_copy_or_else_the_supplied_one(
+async def test_agent_with_control_drives_with_its_own_copy_or_else_the_supplied_one(
     folder, fleet, keeps_its_copy
 ):
     restore_timeout(folder)
