@@ -18,13 +18,17 @@ class ReleaseAnswer(msgspec.Struct, frozen=True):
     """The lost objects that it still remembers, such as `a robot at (30.0, 2.0)`."""
     kept_count: int = 0
     forgotten: str = ""
-    """If the robot is lost: its last pose, which the fleet now forgets, such as `(30.0, 2.0)`. It was not called."""
+    """If the robot is lost: its last pose, which the fleet now forgets, such as `(30.0, 2.0)`."""
+    keeps_pose: bool = False
+    """Whether the robot is lost, but the release has ended the obstacles of its failed client instead."""
 
     @property
     def text(self) -> str:
         """What the release has done."""
         if self.forgotten:
             return f"{self.device} is lost; the other robots no longer avoid its last position, {self.forgotten}"
+        if self.keeps_pose:
+            return f"{self.device} is released; once it is gone from its last position, release it again"
         return f"{self.device} is released; it still stops for whatever is detected"
 
     @property

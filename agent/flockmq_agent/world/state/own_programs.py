@@ -172,6 +172,11 @@ class OwnPrograms:
         """Return whether the robot depends on an agent, or on a scan or reading of its name."""
         return agent in self._stored.sources or bool(self._written(agent, self._read))
 
+    @property
+    def has_pinned(self) -> bool:
+        """Whether any obstacle is kept from expiring."""
+        return bool(self._pinned)
+
     def pin(self, obstacle: str) -> None:
         """Keep an obstacle from expiring until `unpin` is called."""
         self._pinned.add(obstacle)

@@ -6,7 +6,9 @@ client in the message. Only devices may call the robot's service, not their clie
 
 The payload `all` says that the operator has checked the distant places, too. The answer lists what the robot has kept.
 
-A request that names a lost robot is not passed on. It ends that robot's last pose for the fleet, and nothing else.
+A request that names a lost robot ends that robot's last pose for the fleet, and nothing else. But a crashed client may
+have sent both its poses and its obstacles. The robot's status then asks for a release while it still stands there, so
+the first release ends only these obstacles.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -48,6 +50,8 @@ WAITING_MAX: Final = 256
 class _Call(msgspec.Struct):
     by: Annotated[str, msgspec.Meta(max_length=1_000)]
     is_everywhere: bool = False
+    is_lost: bool = False
+    """Whether the robot's poses have stopped, so that the request is for it only if it keeps abandoned obstacles."""
 
 
 class ReleasePart(Part):
@@ -72,33 +76,31 @@ class ReleasePart(Part):
 
     async def request(self, robot: str, by: str, *, is_everywhere: bool = False) -> ReleaseAnswer:
         """Release a device of the site for a client whose right was checked."""
-        if answer := self._release_last_pose(robot, _Call(by, is_everywhere)):
+        call, now_ns = _Call(by, is_everywhere), time.monotonic_ns()
+        self._world.expire_until(now_ns)
+        is_up = robot == self._node.device or robot in self._world.snapshot().alive(now_ns)
+        pose = self._floor.last_poses.of(robot)
+        if pose is None or (is_up and (pose.has_ended or is_everywhere)):
+            return await self._ask(robot, call)
+        if is_up and (answer := await self._ask(robot, replace(call, is_lost=True))).keeps_pose:
             return answer
-        call = msgspec.json.encode(_Call(by, is_everywhere))
-        locally = (
-            f"run `flockmq pub {RELEASE_TOPIC} {'all' if is_everywhere else 'now'}` on that device"
-        )
+        self._floor.last_poses.end(robot)
+        x, y = pose.track.position
+        place = f"({x:z.1f}, {y:z.1f})"
+        logger.info("%s: its last pose at %s was released by %s", robot, place, by)
+        return ReleaseAnswer(robot, forgotten=place)
+
+    async def _ask(self, robot: str, call: _Call) -> ReleaseAnswer:
+        payload, word = msgspec.json.encode(call), "all" if call.is_everywhere else "now"
+        locally = f"run `flockmq pub {RELEASE_TOPIC} {word}` on that device"
         try:
-            reply = await self._calls.call(robot, RELEASE_SERVICE, call, timeout=CALL_S)
+            reply = await self._calls.call(robot, RELEASE_SERVICE, payload, timeout=CALL_S)
             return replace(msgspec.json.decode(reply, type=ReleaseAnswer), device=robot)
         except CallTimeout:
             problem = f"{robot} does not answer, and may or may not be released; see `flockmq status`, or {locally}"
         except (CallError, Refused, ValueError) as error:
             problem = f"{robot} was not released ({error}); check its name in `flockmq status`, or {locally}"
         return ReleaseAnswer(robot, problem)
-
-    def _release_last_pose(self, robot: str, call: _Call) -> ReleaseAnswer | None:
-        """End the last pose of a lost robot. Return None if the request is for the robot itself."""
-        now_ns, poses = time.monotonic_ns(), self._floor.last_poses
-        self._world.expire_until(now_ns)
-        is_up = robot == self._node.device or robot in self._world.snapshot().alive(now_ns)
-        if (pose := poses.of(robot)) is None or (is_up and (pose.has_ended or call.is_everywhere)):
-            return None
-        poses.end(robot)
-        x, y = pose.track.position
-        place = f"({x:z.1f}, {y:z.1f})"
-        logger.info("%s: its last pose at %s was released by %s", robot, place, call.by)
-        return ReleaseAnswer(robot, forgotten=place)
 
     def _on_request(self, message: Delivered, _: object) -> None:
         if message.rebuild:
@@ -147,6 +149,8 @@ class ReleasePart(Part):
             return ReleaseAnswer(
                 device, f"{device} has no command and keeps no lost objects; name the robot"
             )
+        if call.is_lost and not self._world.own_programs.has_pinned:
+            return ReleaseAnswer(device)
         logger.info("%s: released by %s", device, call.by)
         self._emit(ReleasedEvent(call.by, call.is_everywhere))
         places = (
@@ -154,7 +158,10 @@ class ReleasePart(Part):
         )
         remaining = sorted({f"a {kind} at ({x:z.1f}, {y:z.1f})" for kind, x, y in places})
         answer = ReleaseAnswer(
-            device, kept=tuple(remaining[:LISTED_OBJECTS_MAX]), kept_count=len(remaining)
+            device,
+            kept=tuple(remaining[:LISTED_OBJECTS_MAX]),
+            kept_count=len(remaining),
+            keeps_pose=call.is_lost,
         )
         if remaining:
             logger.info("%s", answer.kept_text)

@@ -2,14 +2,17 @@
 
 import asyncio
 import json
+import logging
 import time
 from contextlib import asynccontextmanager
+from unittest.mock import patch
 
 import pytest
 
 from flockmq.features.hall.last_poses import part
 from flockmq.testing import LocalFleet
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC
+from flockmq_agent.core.config.device_config import Config
 from flockmq_agent.world.floor.own_pose import body_id
 from flockmq_broker.api.topics import RELEASE_TOPIC
 from tests.features.floor_tracker.devices import thing
@@ -127,15 +130,36 @@ async def test_release_by_name_serves_an_absent_rover_too_and_releases_nothing_e
 
 
 @pytest.mark.slow
-async def test_release_of_a_robot_whose_poses_have_stopped_reaches_it_only_with_all():
+async def test_release_of_a_robot_whose_poses_have_stopped_reaches_it_only_with_all(caplog):
+    caplog.set_level(logging.INFO, "flockmq")
     async with working_team() as team:
         del team.places["r3"]
         await team.wait()
         assert not (await team.release("r3", word="all"))["forgotten"]
         assert team.r3_for("r1", "r2") == [3, 3]
+        caplog.clear()
         assert (await team.release("r3"))["forgotten"]
         assert team.r3_for("r1", "r2") == [None, None]
+        assert "r3: released by" not in caplog.text
         assert not (await team.release("r3"))["forgotten"]
+
+
+@pytest.mark.slow
+async def test_release_for_a_crashed_clients_obstacle_leaves_the_robots_last_pose():
+    async with working_team() as team:
+        with patch.object(Config, "is_robot", new=True):
+            await team.switch_on("r3", 3)
+        r3 = team.fleet.device("r3")
+        rock, client = b'{"kind": "rock", "x_m": 5, "y_m": 0, "ttl_s": 1}', "client sonar"
+        r3.node.operations.apply("local/flockmq/obstacle/a/report", rock, client, is_awaited=False)
+        r3.node.operations.on_client_end(client, True)
+        del team.places["r3"]
+        await team.wait()
+        assert r3.world.snapshot().obstacles
+        assert (await team.release("r3"))["keeps_pose"]
+        assert (len(r3.world.snapshot().obstacles), team.r3_for("r1")) == (0, [3])
+        assert (await team.release("r3"))["forgotten"]
+        assert team.r3_for("r1") == [None]
 
 
 @pytest.mark.slow
