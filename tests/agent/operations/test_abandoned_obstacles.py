@@ -167,6 +167,20 @@ async def test_only_the_last_living_reports_of_the_failed_client_stay(monkeypatc
 
 
 @pytest.mark.virtual_time
+@pytest.mark.slow
+async def test_rover_without_a_map_can_be_released(tmp_path):
+    (tmp_path / "rover.toml").write_text("")
+    async with LocalFleet() as fleet:
+        robot = await fleet.add_device({"device": "r1", "swarm": str(tmp_path)})
+        report(robot)
+        kill(robot)
+        await asyncio.sleep(3)
+        assert obstacles(robot) == ["Ahead"]
+        await release(fleet)
+        await until(lambda: not obstacles(robot), "the end of the obstacle")
+
+
+@pytest.mark.virtual_time
 async def test_device_that_is_no_robot_keeps_nothing():
     async with LocalFleet() as fleet:
         gateway = await fleet.add_device({"device": "gateway"})

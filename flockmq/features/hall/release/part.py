@@ -61,7 +61,7 @@ class ReleasePart(Part):
         config = context.config
         self._node, self._calls, self._emit = context.node, context.calls, context.parts.emit
         self._world, self._floor = context.world, context.world.floor_state
-        self._can_be_blocked = bool(config.command) or config.keeps_lost_robots
+        self._can_be_blocked = config.is_robot or config.keeps_lost_robots
         self._waiting: asyncio.Queue[tuple[str, _Call]] = asyncio.Queue(WAITING_MAX)
         self._last_ignored: tuple[str, bytes] | None = None
 
