@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from flockmq_broker.api.topics import Delivered
 
 _STATE_PARTS: Final = (
-    "input warnings", "operations", "counters", "periodic", "agents", "age readers", "targets", "obstacles",
-    "sets", "tables",
+    "input warnings", "operations", "counters", "periodic", "agents", "age readers", "targets",
+    "abandoned obstacles", "obstacles", "sets", "tables",
 )  # fmt: skip
 """The parts that apply an agent's operations, and say who is alive."""
 _FLOOR_PARTS: Final = "merged values", "floor", "tracker", "search", "sensors"
