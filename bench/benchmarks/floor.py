@@ -216,12 +216,10 @@ def _tapped_tracker(seed: int, start_ns: int, observers: list[Scans]) -> type[Fl
             at_ns: int,
             floor: Floor,
             covers: Coverage | None = None,
-            *,
-            keeps_places: bool = False,
         ) -> None:
             places = [(each.x_m, each.y_m) for each in detections if not each.is_weak]
             self._scans.append(((at_ns - start_ns) / 1e9, places))
-            super().see(detections, at_ns, floor, covers, keeps_places=keeps_places)
+            super().see(detections, at_ns, floor, covers)
 
     return TappedTracker
 

@@ -7,7 +7,7 @@ needs the extra `train`. `--seed` runs only that yard.
 
 The rows that end in `-real` run real processes in network namespaces, with mutual TLS (`bench/team/real.py`). They give
 the time from a pose to the motors, and the CPU time of all of a rover's processes and of its agent alone.
-`released-real` runs the last release's agent and `rover_control` on today's devices, and `zenoh-real` the same rovers
+`released-real` runs the agent and `rover_control` of 0.16.0 on today's devices, and `zenoh-real` the same rovers
 written by hand (`bench/team/plain.py`).
 """
 

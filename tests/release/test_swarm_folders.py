@@ -67,6 +67,7 @@ def car(tmp_path):
         "hardware.py": hardware,
         "test_swarm.py": test,
         "agent.py": agent,
+        "drive-1.toml": "mean = 0\ndeviation = 255\n",  # as the page's train.py scales its images
         "rover.toml": (folder / "rover.toml").read_text().partition("[floor]")[0] + settings,
     }.items():
         (folder / name).write_text(text)

@@ -347,7 +347,7 @@ def test_pins_on_debian_12_accept_the_numpy_1_that_its_packages_need(tmp_path):
 
 @pytest.mark.slow
 def test_compiled_module_of_the_previous_version_does_not_shadow_new_source(machine, tmp_path):
-    """Only for 0.16.0: its installer has compiled the broker."""
+    """A single board may be upgraded from a release that compiled the broker."""
 
     def imported():
         find = "import importlib.util; print(importlib.util.find_spec('mesh').origin)"
