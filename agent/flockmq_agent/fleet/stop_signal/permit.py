@@ -40,7 +40,7 @@ from flockmq_agent.contract.local_topics import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from flockmq_agent.contract.messages import Resources
+    from flockmq_agent.contract.payloads.resources import Resources
 
 KEPT_S: Final = 60.0
 """How long a device that is not a robot keeps its permit without a renewal. A Pi reboots in less time."""
