@@ -24,7 +24,7 @@ def is_finite(command: tuple[Any, ...]) -> bool:
 def is_zero(command: tuple[Any, ...]) -> bool:
     """Return whether a command consists of zeros."""
     values = list(_values_in(command))
-    return bool(values) and all(isinstance(value, Number) and value == 0 for value in values)  # type: ignore[comparison-overlap]
+    return bool(values) and all(isinstance(value, Number) and value == 0 for value in values)  # type: ignore[comparison-overlap]  # any number can be compared with 0
 
 
 def floats_in(value: object) -> set[float]:

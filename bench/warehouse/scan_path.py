@@ -162,7 +162,8 @@ async def _start_devices(
         }
     else:
         command |= {"input": {"nearest": ["newcomer"]}, "curve": [[0, 0], [10, 10]], "safe": "low"}
-    network, tables = Network(), ({"floor": {"accelerations_mps2": ACCELERATIONS}}, {}, robot)
+    tables: list[dict[str, Any]] = [{"floor": {"accelerations_mps2": ACCELERATIONS}}, {}, robot]
+    network = Network()
     for name, own, sensor in zip(DEVICES, tables, (camera, None, None), strict=True):
         config = {"device": name, "state": str(folder / name), "broker": {"port": 0}} | own
         device = await stack.enter_async_context(Device(config, sensor=sensor))
