@@ -112,6 +112,7 @@ class StandInNode:
             subscribed=list,  # only the gateway follows the commands of others
         )
         self.stored_values = SimpleNamespace(restored=lambda _prefix: {})  # a run has no disk
+        self.datagrams = SimpleNamespace(transport=None)
         self.steps = SimpleNamespace(are_steady=False, after_model=operator.call)
         self._wills: list[Any] = []
         self.clients = SimpleNamespace(
