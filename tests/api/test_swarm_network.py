@@ -15,7 +15,7 @@ TEAM = ROOT / "deploy/team"
 
 
 def gets_datagrams(swarm, rover, origin):
-    return swarm.device(rover).report()["datagrams"]["origins"].get(origin) == ""
+    return swarm.device(rover).report().get("datagrams", {}).get("origins", {}).get(origin) == ""
 
 
 async def form_a_team(swarm):

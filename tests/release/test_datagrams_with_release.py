@@ -20,7 +20,7 @@ async def main():
         print(device.node.link_port, device.port, flush=True)
         async with device.messages("robot/speed") as commands:
             async for command in commands:
-                has_datagrams = device.report()["datagrams"]["origins"].get("robot") == ""
+                has_datagrams = device.report().get("datagrams", {}).get("origins", {}).get("robot") == ""
                 device.node.leased_topics.publish("echo", command.payload if has_datagrams else b"0", 60_000, b"-1")
 
 asyncio.run(main())

@@ -69,4 +69,5 @@ class Site:
 
 def why_not(device, origin="camera"):
     """Return why a device gets no datagrams from an origin; empty if it does."""
-    return device.report()["datagrams"]["origins"].get(origin, "not wanted")
+    datagrams = device.report().get("datagrams", {})  # a report leaves out what is empty
+    return datagrams.get("origins", {}).get(origin, "not wanted")
