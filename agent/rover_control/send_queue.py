@@ -14,6 +14,7 @@ from __future__ import annotations
 import json
 import math
 import os
+import re
 import threading
 import time
 from collections import OrderedDict
@@ -54,6 +55,8 @@ FORBIDDEN: Final = (
     "the device confirms no operations, so its crash can lose some; let the agent publish on "
     f"{BATCH_TOPIC}, and subscribe to {CONFIRMED_TOPIC}"
 )
+_ID: Final = re.compile(rb'"id":\s*+(?!"")')
+"""Finds the `id` of an addition. The device counts each addition with an empty one."""
 
 
 @dataclass(slots=True)
@@ -104,8 +107,9 @@ class SendQueue:
                 if count := _count_at_risk(self._sent.values()):
                     self._warn(_describe_loss(count))
                 self._forget_sent()
+            step, self._step, self._send = self._step, [], None
+            self._write(step)  # it is old, so it only joins the queue
             self._send, self._is_confirmed = send, confirms and not self._is_forbidden()
-            self._step = [each for each in self._step if not each[0].is_momentary]
             self._begin_round()
             self._write(asks=True)
 
@@ -254,7 +258,7 @@ class SendQueue:
         if not (
             topic.startswith(f"{LOCAL}count/")
             and topic.endswith("/add")
-            and b'"id"' in message.payload
+            and _ID.search(message.payload)
         ):
             return False
         if message in self._additions:

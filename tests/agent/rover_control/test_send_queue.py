@@ -192,6 +192,26 @@ async def test_late_report_has_the_rest_of_its_lifetime_and_undoes_no_removal_or
         assert obstacles(fleet, "b") == obstacles(fleet) == {"moved": 9}
 
 
+async def test_report_that_has_missed_its_step_keeps_its_age():
+    async with driving() as (fleet, driver):
+        report = Report("")
+        report.obstacle("rock", **ROCK, ttl_s=3)
+        driver.queue.add(report.messages)
+        await driver.close()
+        await asyncio.sleep(5)
+        await driver.connect()
+        assert not obstacles(fleet)
+
+
+async def test_additions_with_an_empty_id_are_all_kept():
+    async with driving() as (fleet, driver):
+        driver.hang()
+        for _ in range(3):
+            await driver.do(("add_to_count", "n"), id="")
+        await driver.connect()
+        assert await merged(fleet, "a", "count/n") == 3
+
+
 @pytest.mark.slow
 async def test_late_operation_that_waits_for_the_device_survives_another_kill():
     async with driving("b") as (fleet, driver):
