@@ -108,19 +108,15 @@ def decide(situation: Situation, last: Decision) -> Decision:
     is_new = command is not last.command
     is_moving = last.is_moving or (is_new and command.source == "method")
     reason = _why_stop(situation, is_moving=is_moving)
+    is_valid = not (reason or command.is_withdrawn) and situation.now_s <= situation.expires_at_s
     call: Literal["drive", "stop", ""] = ""
     if (
         (reason and (is_moving or reason != last.reason))
-        or (command.is_withdrawn and (is_moving or (is_new and situation.is_disturbed)))
-        or (situation.is_disturbed and why_held(situation))
+        or (command.is_withdrawn and is_moving)
+        or (situation.is_disturbed and ((is_new and not is_valid) or why_held(situation)))
     ):
         call, is_moving = "stop", False
-    elif (
-        is_new
-        and command.source != "method"
-        and not (reason or command.is_withdrawn or situation.is_exiting)
-        and situation.now_s <= situation.expires_at_s
-    ):
+    elif is_new and is_valid and command.source != "method" and not situation.is_exiting:
         call, is_moving = "drive", True
     moving = BY_HAND if command.source == "joystick" else BY_MODEL
     state = moving if is_moving else _stopped_state(situation, reason)

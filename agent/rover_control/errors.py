@@ -6,4 +6,4 @@ class UsageError(Exception):
 
 
 class StoppedError(Exception):
-    """A method of the hardware has called `drive` during a stop. This ends the method, but not the agent."""
+    """The hardware may not be used now, as when its method calls `drive` during a stop. The agent keeps running."""

@@ -12,11 +12,12 @@ import contextlib
 import inspect
 import math
 import threading
-from functools import wraps
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from rover_control.agent import accepts
 from rover_control.errors import StoppedError, UsageError
+from rover_control.hardware import guard_method
 from rover_control.values import is_zero
 
 if TYPE_CHECKING:
@@ -25,8 +26,12 @@ if TYPE_CHECKING:
     from rover_control.motors import Motors
     from rover_control.process import Process
 
-PLAIN: Final = bool, int, float, str, bytes, tuple, list, dict, set, type(None)
-"""An attribute of these types cannot move anything."""
+PLAIN: Final = bool, int, float, str, bytes, type(None)
+"""An attribute of these types cannot move anything. A list can, since it may hold servos."""
+BLOCKED: Final = (
+    "`act` may not use the hardware's `{}`, because the `drive` or `stop` before it is hanging; if `act` holds a lock "
+    "that they need, call them before it takes the lock"
+)
 
 
 class _Act(NamedTuple):
@@ -51,20 +56,10 @@ class Gate:
         """Whether the running `act` has used anything else of the hardware."""
         self._accepted_count = -1
         """A number of arguments that the hardware's `drive` is known to take."""
-        self._replace("drive", self._pass_drive)
-        self._replace("stop", self._pass_stop)
+        guard_method(hardware, "drive", self._pass_drive)
+        guard_method(hardware, "stop", self._pass_stop)
 
     # The hardware's calls of its own `drive` and `stop`.
-
-    def _replace(self, name: str, guard: Callable[..., Any]) -> None:
-        if (method := getattr(self._hardware, name, None)) is None:
-            return
-        guarded = wraps(method)(lambda *values, **named: guard(method, values, named))
-        try:
-            object.__setattr__(self._hardware, name, guarded)
-        except (AttributeError, TypeError):  # it has `__slots__`
-            with contextlib.suppress(TypeError):  # a compiled class does not look its methods up
-                setattr(type(self._hardware), name, staticmethod(guarded))
 
     def _pass_stop(self, stop: Any, values: tuple[Any, ...], named: dict[str, Any]) -> Any:
         self._stopping.append(thread := threading.get_ident())
@@ -92,6 +87,8 @@ class Gate:
             self._process.warn(f"the hardware's `drive` is skipped, because {why}")
             return None
         self._check_drive()
+        if thread in motors.calls:  # `drive` has called itself
+            return drive(*values, **named)
         motors.calls[thread] = "drive"
         try:
             self._check_drive()  # the motor thread may have confirmed a stop just before
@@ -153,8 +150,9 @@ class Gate:
             return False
         motors = self._motors
         if self._has_commanded:
+            if not motors.wait_for_commands():
+                raise StoppedError(BLOCKED.format(name))
             self._has_commanded = False
-            motors.wait_for_commands()
         if not self._uses_hardware:
             self._check_start(name)
             self._uses_hardware, motors.calls[thread] = True, "act"
@@ -194,6 +192,8 @@ class GuardedRover:
 
     def __getattr__(self, name: str) -> Any:
         hardware, gate = self._guarded
+        if isinstance(getattr(type(hardware), name, None), property):
+            return gate.call(name, partial(getattr, hardware, name))
         value = getattr(hardware, name)
         if inspect.ismethod(value) or inspect.isfunction(value):
             return wraps(value)(

@@ -1,10 +1,11 @@
-"""Finds and constructs a swarm folder's hardware."""
+"""Finds and constructs a swarm folder's hardware, and intercepts its methods."""
 
 from __future__ import annotations
 
 import contextlib
 import importlib
 import os
+from functools import wraps
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
@@ -50,3 +51,16 @@ def try_stop(hardware: Any) -> bool:
         hardware.stop()
         return True
     return False
+
+
+def guard_method(hardware: Any, name: str, guard: Callable[..., Any]) -> None:
+    """Pass each call of one object's method to `guard`, as the method, its arguments and its keyword arguments."""
+    if (method := getattr(hardware, name, None)) is None:
+        return
+    guarded = wraps(method)(lambda *values, **named: guard(method, values, named))
+    try:
+        object.__setattr__(hardware, name, guarded)
+    except (AttributeError, TypeError):  # it has `__slots__`, and other rovers may share its class
+        kind, members = type(hardware), {"__slots__": (), name: staticmethod(guarded)}
+        with contextlib.suppress(TypeError):  # a compiled class does not look its methods up
+            object.__setattr__(hardware, "__class__", type(kind.__name__, (kind,), members))

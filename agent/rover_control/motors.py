@@ -175,12 +175,19 @@ class Motors:
         """Return whether the hardware has yet to finish a stop that the agent has asked for."""
         return self._command.is_withdrawn_by_agent and self._decision.is_moving
 
-    def wait_for_commands(self) -> None:
-        """Wait until the hardware has finished the commands so far. Only one thread may call this."""
+    def wait_for_commands(self) -> bool:
+        """Wait for the hardware to finish the commands so far, and return whether it has. Only `act` calls this.
+
+        The running command and the newest one get a timeout each. The caller may hold a lock that keeps them waiting.
+        """
         self._awaited_check = self._begun_checks + 1
         self._bell.ring()
+        until_s = time.monotonic() + 2 * self._timeout_s
         while self._ended_checks < self._awaited_check:
-            self._has_checked.wait()
+            if (left_s := until_s - time.monotonic()) <= 0:
+                return False
+            self._has_checked.wait(left_s)
+        return True
 
     def why_held(self, result_at_s: float | None = None) -> str:
         """Return why a method of the hardware may not drive. One that `act` has called gives the time of its result."""

@@ -1,11 +1,13 @@
 """Stops the motors after an agent has exited: `python -Pm rover_control.stop_motors NAME`, in the swarm's folder.
 
 An agent that is killed cannot do that, and many motor drivers keep their last command. This program constructs the
-hardware as the agent does, and calls `stop`. It also tries that while `__init__` is still opening the sensors.
+hardware as the agent does, and calls `stop`. It also tries that while `__init__` is still opening the sensors. If
+`__init__` drives, for example to calibrate a compass, that is skipped.
 """
 
 from __future__ import annotations
 
+import inspect
 import os
 import socket
 import sys
@@ -14,8 +16,9 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from rover_control.hardware import build_hardware, hardware_class, try_stop
+from rover_control.hardware import build_hardware, guard_method, hardware_class, try_stop
 from rover_control.process import start_thread
+from rover_control.values import is_zero
 
 RETRY_S: Final = 0.25
 """How often `stop` is tried during `__init__`. Opening the motors usually takes less."""
@@ -34,6 +37,7 @@ def stop_motors(name: str) -> None:
                     return
 
     def on_created(hardware: Any) -> None:
+        _skip_drives(hardware)
         start_thread(stop_early, hardware)
 
     try:
@@ -42,6 +46,27 @@ def stop_motors(name: str) -> None:
         is_built.set()
     with turn:
         hardware.stop()
+
+
+def _skip_drives(hardware: Any) -> None:
+    """Let only the hardware's `stop` call its `drive`."""
+    stopping: list[int] = []
+
+    def pass_stop(stop: Any, values: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        stopping.append(thread := threading.get_ident())
+        try:
+            return stop(*values, **named)
+        finally:
+            stopping.remove(thread)
+
+    def pass_drive(drive: Any, values: tuple[Any, ...], named: dict[str, Any]) -> Any:
+        may_pass = threading.get_ident() in stopping or is_zero((values, named))
+        return drive(*values, **named) if may_pass else None
+
+    # Before `__init__`, only the methods of the class can be looked up.
+    if all(inspect.isfunction(getattr(type(hardware), name, None)) for name in ("drive", "stop")):
+        guard_method(hardware, "stop", pass_stop)
+        guard_method(hardware, "drive", pass_drive)
 
 
 def _exit_at_limit(has_ended: threading.Event) -> None:

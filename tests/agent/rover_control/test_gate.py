@@ -1,6 +1,7 @@
 """The hardware's other methods keep their order with the motors' commands, and obey every stop."""
 
 import contextlib
+import math
 import threading
 import time
 from types import SimpleNamespace
@@ -20,6 +21,7 @@ class Robot(Rover):
         super().__init__()
         self.port = self.lock()
         self.arm = SimpleNamespace(lift=self.pick)
+        self.arms = {"left": self.arm}
         self.write_s = 0
 
     lock = contextlib.nullcontext
@@ -36,6 +38,8 @@ class Robot(Rover):
         with self.port:
             self.commands.append("pick")
             time.sleep(seconds)
+
+    grip = property(pick)
 
     def turn(self, steps=10):
         try:
@@ -84,6 +88,8 @@ def answer_of(rig):
     [
         lambda rover: (rover.stop(), rover.pick()),
         lambda rover: (rover.stop(), rover.arm.lift()),
+        lambda rover: (rover.stop(), rover.arms["left"].lift()),
+        lambda rover: (rover.stop(), rover.grip),
         lambda rover: (rover.drive(0), rover.pick()),
     ],
 )
@@ -92,6 +98,19 @@ async def test_call_waits_for_the_stop_before_it(robot, act):
         rig.rover.write_s = 0.1
         await rig.drive(1)
         assert await rig.give(act, 0.5) == [1, 0, "pick"]
+
+
+async def test_act_that_holds_the_motors_lock_is_ended_so_that_its_stop_arrives(capsys):
+    def act(rover):
+        with rover.port:
+            rover.stop()
+            rover.pick()
+
+    async with running(WithLongLock) as rig:
+        await rig.drive(1)
+        assert set(await rig.give(act, 4)) == {0}
+        assert "lock" in capsys.readouterr().out
+        assert await rig.drive(1) == [1]
 
 
 @each_robot
@@ -175,6 +194,27 @@ async def test_what_a_method_has_left_running_is_stopped_like_a_command():
         assert await rig.give(lambda rover: (rover.lurch(), rover.stop())) == [7, 0]
 
 
+async def test_invalid_command_stops_what_a_method_has_left_running_each_time():
+    class Quick(Rover):
+        lurch = Robot.lurch
+
+    async with running(Quick) as rig:
+        for _ in range(2):
+            commands = await rig.give(lambda rover: (rover.lurch(), rover.drive(math.nan)))
+            assert commands == [(7,), "stop"]
+
+
+async def test_drive_may_call_itself_in_any_thread():
+    class Reversing(Robot):
+        def drive(self, speed):
+            if speed > 1:
+                self.drive(1)
+            super().drive(speed)
+
+    async with running(Reversing) as rig:
+        assert await rig.give(lambda rover: threading.Thread(target=rover.lurch).start()) == [1, 7]
+
+
 async def test_stop_after_another_call_always_reaches_the_hardware():
     async with running(Robot) as rig:
         assert await rig.give(lambda rover: (rover.arm.lift(0), rover.stop())) == ["pick", 0]
@@ -252,3 +292,5 @@ async def test_hardware_with_slots_passes_the_gate_and_act_may_catch_the_error()
     async with running(Slim) as rig:
         await rig.give(act)
         assert await rig.signal(DARK, 1) == [0, "caught", 0]
+        (other := Slim()).lurch()
+        assert other.commands == [7], "the rovers of a swarm may share their class"

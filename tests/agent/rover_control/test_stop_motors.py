@@ -69,6 +69,12 @@ def test_service_stops_the_motors_whatever_the_sensor_does(tmp_path, open_lidar,
     assert (done.returncode, (tmp_path / "r1").read_text()) == (status, "0")
 
 
+def test_constructor_cannot_move_the_rover_after_the_agent_has_exited(tmp_path):
+    done = run(tmp_path, "self.drive(1); print(self.hat.read_text())", after_exit())
+    assert done.stdout.strip() != "1"
+    assert (done.returncode, (tmp_path / "r1").read_text()) == (0, "0")
+
+
 def test_constructor_that_fails_before_it_has_motors_shows_its_own_error(tmp_path):
     done = run(tmp_path, f"del self.hat; {FAILS}", after_exit())
     assert done.stderr == "check that the motors have stopped: OSError: the LiDAR refuses\n"
