@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.clocks.ticks import next_tick_ns
-from flockmq_broker.mesh.forwarding.backups import backed_up_origins, clean_links
+from flockmq_broker.mesh.forwarding.backups import backed_up_origins, clean_links, unbeaten_links
 from flockmq_broker.mesh.forwarding.detours import candidates_for, is_redundant, near_names
 from flockmq_broker.mesh.forwarding.uplink_plan import Plan, plan_wired, plan_wireless
 from flockmq_broker.mesh.limits import MS, WORK_REQUEST
@@ -220,7 +220,8 @@ class Attachments:
         for peer in peers:
             role, use = peer.role, plan.uses.get(peer.name, ORDINARY)
             detours = candidates_for(peer.name, near)
-            _tell(peer, plan, use, awaited if use == UPLINK else 0, detours, clean)
+            named = unbeaten_links(clean, peer, self._state.peers)
+            _tell(peer, plan, use, awaited if use == UPLINK else 0, detours, named)
             role.is_redundant = is_redundant(role)
             role.backed_up = backed_up_origins(self._state.device, peer.name, links)
             if plan.distance_ms is not None and role.received.distance_ms is not None:

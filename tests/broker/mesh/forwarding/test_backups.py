@@ -7,16 +7,17 @@ import pytest
 from flockmq_broker.mesh.link.link_loss import LOSS_REMEMBERED_MS
 from flockmq_broker.mesh.link.link_role import NEUTRAL
 from sim.network import Network
+from sim.path import PathConditions
 from sim.randomness import stream
 
 OBSTACLE = {"qos": 1, "priority": 1, "lifetime_ms": 5_000}
 FIVE = "abcde"
 
 
-def settled(names, edges, media=None):
+def settled(names, edges, media=None, delay_ms=1):
     """Return a network in which the trees of all devices have formed."""
     media = dict.fromkeys(names if media is None else media, NEUTRAL)
-    network = Network(names, edges, latency_ms=(1, 1), media=media)
+    network = Network(names, edges, latency_ms=(delay_ms, delay_ms), media=media)
     for _ in range(4):
         network.run(300)
         for name in names:
@@ -54,6 +55,29 @@ def test_device_with_a_lossy_link_exchanges_copies_with_all_until_the_losses_end
     network.run(5)
     assert duplicates(network, "a") == 3 + 2 * 3
     network.run(LOSS_REMEMBERED_MS + 1_100)
+    assert duplicates(network, "a") == 4
+
+
+def speed_up(network, delays_ms):
+    """Shorten links after the trees have formed, and let their ends measure them."""
+    for edge, delay_ms in delays_ms.items():
+        for way in (edge, edge[::-1]):
+            network.path(*way).conditions = PathConditions(delay_ms, 0)
+    network.run(6_000)
+
+
+@pytest.mark.parametrize(("first_ms", "second_ms"), [(2, 2), (1, 5), (5, 1)])
+def test_flood_takes_a_relay_that_is_quicker_than_the_direct_link(first_ms, second_ms):
+    network = settled(FIVE, combinations(FIVE, 2), delay_ms=8)
+    speed_up(network, {"ae": first_ms, "ed": second_ms})
+    network.publish("a", "rock", b"rock", **OBSTACLE)
+    network.run(first_ms + second_ms + 1)
+    assert b"rock" in network.payloads("d")
+
+
+def test_uneven_links_of_cables_need_no_more_copies():
+    network = settled(FIVE, combinations(FIVE, 2), delay_ms=0.6)
+    speed_up(network, {"ae": 0.1})
     assert duplicates(network, "a") == 4
 
 
