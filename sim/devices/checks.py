@@ -69,12 +69,18 @@ class RunChecker:
         return self._repeats(lambda *repeat: bool(self._excuses.why_unavoidable(*repeat)))
 
     def reasons_of_repeats(self) -> Iterator[str]:
-        """Yield a reason for every repeat, so that a run that passes shows how much was excused."""
+        """Yield a reason for every repeat, so that a run that passes shows how much was excused.
+
+        MQTT makes a new message of each PUBLISH that a device reads at QoS 1. These repeats are counted first, since
+        they would otherwise use up the share of any excuse that happens to fit.
+        """
         for reader in self._readers():
             for name, receipts in reader.receipts.items():
-                for pair in pairwise(receipts):
-                    reason = self._excuses.why_unavoidable(self._ledger.messages[name], *pair)
-                    yield reason or "others, such as a publisher's resend"
+                message = self._ledger.messages[name]
+                resends = len(message.reads_s) - 1 if message.qos == 1 else 0
+                reasons = [self._excuses.why_unavoidable(message, *p) for p in pairwise(receipts)]
+                for number, reason in enumerate(sorted(reasons, key=bool)):
+                    yield "publisher's resend at QoS 1" if number < resends else reason or "others"
 
     def repeated_at_merge(self) -> Iterator[Finding]:
         """Nor does it come again because the end of a fault brings the message to the client's next device."""
@@ -277,7 +283,7 @@ def _is_outdated(value: bytes, writes: list[Message]) -> bool:
     """Return whether an acknowledged write came after each write of a value had been read and acknowledged."""
     newest_s = max((each.made_s for each in writes if each.acknowledged_s < inf), default=0.0)
     own_s = max(
-        (max(w.acknowledged_s, w.read_s) for w in writes if w.payload == value), default=0.0
+        (max([w.acknowledged_s, *w.reads_s]) for w in writes if w.payload == value), default=0.0
     )
     return own_s + LAST_S < newest_s
 

@@ -245,7 +245,7 @@ class Client:
             message.visits.append(visit)
             topic, block = packets.string_field(message.topic), b"\0" * self.role.mqtt5
             self._send(packets.publish_frame(flags, topic, message.payload, packet_id, block))
-            self._connection.note_when_read(message, "read_s")
+            self._connection.endpoint.when_read(lambda: message.reads_s.append(self._loop.time()))
 
     def on_answer(self, kind: int, packet_id: int, *, is_refusal: bool) -> None:
         """Handle a PUBACK, PUBREC, PUBREL or PUBCOMP."""

@@ -43,8 +43,8 @@ class Message:
     made_s: float
     visits: list[Visit] = field(default_factory=list)
     """The connections on which it was sent."""
-    read_s: float = 0.0
-    """When a device last read it. A paused device reads its copy long after another has acknowledged the message."""
+    reads_s: list[float] = field(default_factory=list)
+    """When devices read it. A paused device reads its copy long after another has acknowledged the message."""
     acknowledged_s: float = inf
     arrived_s: dict[str, float] = field(default_factory=dict)
     """By device: when its mesh first delivered the message."""

@@ -39,11 +39,12 @@ FOUND_BY = [
 """A check, a bug that it finds, and the clients with which it does."""
 REPEATS_PERCENT_MAX = {
     "acknowledgement not yet read": 1.8,
-    "device ended before storing": 1.0,
+    "device ended before storing": 0.5,
     "devices were apart": 0.5,
-    "limits of the merge history": 0.8,
-    "others, such as a publisher's resend": 1.0,
-    "work queue or bridge during a fault": 3.4,
+    "limits of the merge history": 0.2,
+    "others": 0.4,
+    "publisher's resend at QoS 1": 2.4,
+    "work queue or bridge during a fault": 2.7,
 }
 """By excuse, for forty seeds: about half as much again as measured, since any change of the code alters the runs."""
 
@@ -88,6 +89,14 @@ def test_each_excuse_covers_only_a_few_repeats():
     assert {
         name: share for name, share in shares.items() if share > REPEATS_PERCENT_MAX[name]
     } == {}
+
+
+@pytest.mark.long
+def test_repeats_of_a_bug_do_not_count_as_resends():
+    arguments = "--seed", 23, "--faults", "pause,halfopen", "--plant", "forgotten-acknowledgement"
+    shares = repeats_percent(report(*arguments)["counts"])
+    assert shares["publisher's resend at QoS 1"]
+    assert shares["others"] > REPEATS_PERCENT_MAX["others"]
 
 
 @pytest.mark.long
