@@ -92,7 +92,8 @@ STANDING_MPS: Final = 0.3
 UNREPORTED_NS: Final = 200_000_000
 """For how long an observer may have kept detecting an object without publishing, because its scans were unchanged."""
 LOST_MAX: Final = 512
-"""Maximum lost tracks: two full reports' worth. Distant ones are evicted first, then those that stop no robot."""
+"""Maximum lost tracks: two full reports' worth. Distant ones are evicted first, then those that stop no robot, and
+then those that are not a robot's body."""
 _SUSTAINED: Final = 3
 _NOBODY: Final = Others(frozenset(), frozenset())
 
@@ -569,8 +570,11 @@ class LostObjects:
         self._index = None
         self._expiry_ns, self._by_frame = min(self._expiry_ns, self._end_ns(lost)), None
         if len(self._lost) > LOST_MAX:
-            self._lost.sort(key=lambda other: (not self._is_near(other), other.stored.is_doubted))
+            self._lost.sort(key=self._eviction_rank)
             del self._lost[LOST_MAX * 7 // 8 :]  # so that not each new one needs sorting
+
+    def _eviction_rank(self, lost: _Lost) -> tuple[bool, bool, bool]:
+        return not self._is_near(lost), lost.stored.is_doubted, not lost.stored.is_body
 
     def _forget(self, ended: Sequence[_Lost]) -> None:
         if gone := set(ended):

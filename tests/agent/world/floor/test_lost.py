@@ -5,7 +5,7 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
-from flockmq_agent.contract.payloads.floor import Coverage, Unplaced
+from flockmq_agent.contract.payloads.floor import Coverage, LastPose, Unplaced
 from flockmq_agent.world.floor.lost import LOST_MAX, MISS_NS, Remembered
 from tests.agent.world.floor.memories import (
     GONE,
@@ -421,6 +421,16 @@ def test_distant_objects_make_room_for_a_near_one():
     assert len(memory.failed()) == LOST_MAX
     assert PERSON in [each.track for each in memory.lose().failed()]
     assert len(memory.failed()) < LOST_MAX
+
+
+def test_distant_lost_robot_outlasts_other_distant_objects():
+    """The fleet shares its pose only once, so it would not return when this robot comes near."""
+    memory, body = Memory(), thing(0, 100, 0)
+    for name in ("a", "b"):
+        memory.hear(name, *(thing(n, 100 + 2 * n, 60 + ord(name)) for n in range(LOST_MAX // 2)))
+        memory.on_silence(name)
+    memory.set_last_pose(LastPose("r3", "hall", body, (1, 1)), is_hidden=False)
+    assert body in [each.track for each in memory.failed()]
 
 
 def test_lost_walkers_expire_one_after_the_other():
