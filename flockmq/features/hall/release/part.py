@@ -76,31 +76,41 @@ class ReleasePart(Part):
 
     async def request(self, robot: str, by: str, *, is_everywhere: bool = False) -> ReleaseAnswer:
         """Release a device of the site for a client whose right was checked."""
-        call, now_ns = _Call(by, is_everywhere), time.monotonic_ns()
-        self._world.expire_until(now_ns)
-        is_up = robot == self._node.device or robot in self._world.snapshot().alive(now_ns)
-        pose = self._floor.last_poses.of(robot)
-        if pose is None or (is_up and (pose.has_ended or is_everywhere)):
-            return await self._ask(robot, call)
-        if is_up and (answer := await self._ask(robot, replace(call, is_lost=True))).keeps_pose:
-            return answer
-        self._floor.last_poses.end(robot)
-        x, y = pose.track.position
-        place = f"({x:z.1f}, {y:z.1f})"
-        logger.info("%s: its last pose at %s was released by %s", robot, place, by)
-        return ReleaseAnswer(robot, forgotten=place)
-
-    async def _ask(self, robot: str, call: _Call) -> ReleaseAnswer:
-        payload, word = msgspec.json.encode(call), "all" if call.is_everywhere else "now"
+        word = "all" if is_everywhere else "now"
         locally = f"run `flockmq pub {RELEASE_TOPIC} {word}` on that device"
         try:
-            reply = await self._calls.call(robot, RELEASE_SERVICE, payload, timeout=CALL_S)
-            return replace(msgspec.json.decode(reply, type=ReleaseAnswer), device=robot)
+            return await self._release_by_name(robot, _Call(by, is_everywhere))
         except CallTimeout:
             problem = f"{robot} does not answer, and may or may not be released; see `flockmq status`, or {locally}"
         except (CallError, Refused, ValueError) as error:
             problem = f"{robot} was not released ({error}); check its name in `flockmq status`, or {locally}"
         return ReleaseAnswer(robot, problem)
+
+    async def _release_by_name(self, robot: str, call: _Call) -> ReleaseAnswer:
+        self._world.expire_until(time.monotonic_ns())
+        is_up, pose = self._is_up(robot), self._floor.last_poses.of(robot)
+        if pose is None or (is_up and (pose.has_ended or call.is_everywhere)):
+            return await self._ask(robot, call)
+        try:
+            if is_up and (answer := await self._ask(robot, replace(call, is_lost=True))).keeps_pose:
+                return answer
+        except CallError:
+            if self._is_up(robot):  # the request may be for its obstacles, while it stands there
+                raise
+        self._floor.last_poses.end(robot)
+        x, y = pose.track.position
+        place = f"({x:z.1f}, {y:z.1f})"
+        logger.info("%s: its last pose at %s was released by %s", robot, place, call.by)
+        return ReleaseAnswer(robot, forgotten=place)
+
+    def _is_up(self, robot: str) -> bool:
+        alive = self._world.snapshot().alive(time.monotonic_ns())
+        return robot == self._node.device or robot in alive
+
+    async def _ask(self, robot: str, call: _Call) -> ReleaseAnswer:
+        payload = msgspec.json.encode(call)
+        reply = await self._calls.call(robot, RELEASE_SERVICE, payload, timeout=CALL_S)
+        return replace(msgspec.json.decode(reply, type=ReleaseAnswer), device=robot)
 
     def _on_request(self, message: Delivered, _: object) -> None:
         if message.rebuild:

@@ -44,8 +44,8 @@ class ReleaseRoute(Part):
         )
         if answer.problem:
             raise web.HTTPConflict(text=f"{answer.problem}\n")
-        if answer.forgotten:
-            return web.json_response({"forgotten": answer.text})
+        if answer.forgotten or answer.keeps_pose:
+            return web.json_response({"text": answer.text})
         if answer.kept:
             return web.json_response({"kept": answer.kept_text})
         return web.Response(status=204)

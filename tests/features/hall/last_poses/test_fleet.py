@@ -10,10 +10,12 @@ from unittest.mock import patch
 import pytest
 
 from flockmq.features.hall.last_poses import part
+from flockmq.features.hall.release.part import ReleasePart
 from flockmq.testing import LocalFleet
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC
 from flockmq_agent.core.config.device_config import Config
 from flockmq_agent.world.floor.own_pose import body_id
+from flockmq_broker.api.errors import CallTimeout
 from flockmq_broker.api.topics import RELEASE_TOPIC
 from tests.features.floor_tracker.devices import thing
 from tests.features.floor_tracker.team import rows, stand
@@ -160,6 +162,25 @@ async def test_release_for_a_crashed_clients_obstacle_leaves_the_robots_last_pos
         assert (len(r3.world.snapshot().obstacles), team.r3_for("r1")) == (0, [3])
         assert (await team.release("r3"))["forgotten"]
         assert team.r3_for("r1") == [None]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_up", [True, False])
+async def test_release_that_a_robot_does_not_answer_leaves_its_pose_while_it_is_up(is_up):
+    async with working_team() as team:
+        del team.places["r3"]
+        await team.wait()
+
+        async def time_out(to, service, *_, **__):
+            if not is_up:
+                await team.switch_off("r3")
+            raise CallTimeout(to, service, "no answer")
+
+        calls = team.fleet.device("gateway")._parts.require(ReleasePart)._calls
+        with patch.object(calls, "call", time_out):
+            answer = await team.release("r3")
+        assert ("does not answer" in answer["problem"]) == is_up
+        assert team.r3_for("r1") == [3 if is_up else None]
 
 
 @pytest.mark.slow

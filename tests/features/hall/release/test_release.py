@@ -2,13 +2,16 @@
 
 import asyncio
 import logging
+from unittest.mock import patch
 
 import aiohttp
 import pytest
 
+from flockmq.features.hall.release.part import ReleasePart
 from flockmq.features.hall.release.payloads import asks_for_release
 from flockmq.features.http.part import HttpPart
 from flockmq.testing import LocalFleet, until
+from flockmq_agent.contract.payloads.release import ReleaseAnswer
 from flockmq_broker.security.acl.topic_rules import Access, Acl
 from tests.features.hall.commands.vehicles import Vehicle, add_camera
 from tests.features.hall.release.robots import add_robot, speed_of
@@ -102,6 +105,11 @@ async def test_command_and_page_release_one_robot_each_and_are_recorded(caplog, 
             assert answer.status == 204
         await until(lambda: speed_of(r1) == 0.2, "the fallback")
         assert "r1: released by somebody on the dashboard at r1" in caplog.text
+
+        half_done = ReleaseAnswer("r2", keeps_pose=True)
+        with patch.object(ReleasePart, "request", return_value=half_done):
+            async with aiohttp.request("POST", address, json={"device": "r2"}) as answer:
+                assert "release it again" in (await answer.json())["text"]
 
 
 def test_acl_that_denies_the_release_also_denies_it_by_name():

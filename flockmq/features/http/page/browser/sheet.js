@@ -112,7 +112,7 @@ export class Sheet {
     const result = h("output");
     const run = once(() => report(result, `Asking ${name}…`, async () => {
       const answer = await order("release", { device: name });
-      if (answer?.forgotten) return `${answer.forgotten}.`;
+      if (answer?.text) return `${answer.text}.`;
       return `${name} is released.${answer ? ` ${answer.kept}.` : ""}`;
     }));
     this.open(() => [
