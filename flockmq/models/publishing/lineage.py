@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import ModelState
     from flockmq_agent.core.interfaces.backend import Bounds
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+    from flockmq_agent.core.signed_documents.selection import Document
     from flockmq_agent.core.signed_documents.signer import Signer
     from flockmq_agent.models.cases import Case
     from flockmq_agent.models.manifest import Draft, Manifest
@@ -126,7 +127,7 @@ class Lineage:
 
     def __init__(self, name: str, fleet: FleetSnapshot, signer: Signer) -> None:
         topic = model_topic(site=fleet.site, name=name)
-        self.current = _current_manifest(signer, topic)
+        self.current = _manifest_in(signer.current(topic))
         """The manifest that is published now."""
         stages = self.current.stages if self.current else ()
         names = {name, *(status_name(name, stage.name) for stage in stages)}
@@ -148,8 +149,8 @@ class Lineage:
         """Whether the fleet has taken the current version: no fewer devices run it than reject it."""
         self.is_current_rejected = bool(against) and not running
         """Whether the current version has failed, and runs nowhere."""
-        self.is_outdated = signer.missed(topic) is not None
-        """Whether the device has missed a later publication of this operator."""
+        self.missed = _manifest_in(signer.missed(topic))
+        """A later publication of this operator that the device or the backbone does not have."""
         self.unlisted = _replaced_by_earlier_releases(signer.identity, fleet.site, name)
         """The manifests that have run, and that no later one lists."""
         records = [*map(record_of, self.unlisted)]
@@ -194,9 +195,10 @@ class Lineage:
         A version that has run with ranges gets those again. Any other gets those of the version that it replaces,
         which after a failed version is the one before.
         """
-        ran = self._find(draft)
-        replaced = self.records[-1] if self.is_current_rejected and self.records else None
-        for record in ran, replaced, self.current and record_of(self.current):
+        latest = self.missed or self.current
+        has_failed = self.is_current_rejected and latest is self.current
+        before = self.records[-1] if has_failed and self.records else None
+        for record in self._find(draft), before, latest and record_of(latest):
             if record and record.ranges:
                 return record.version, record.ranges
         return "", {}
@@ -216,11 +218,10 @@ class Lineage:
         return tuple(records)
 
 
-def _current_manifest(signer: Signer, topic: str) -> Manifest | None:
-    """Return the manifest that is published now; None without one, or if its signature is invalid."""
-    current = signer.current(topic)
+def _manifest_in(document: Document | None) -> Manifest | None:
+    """Return the manifest in a document; None if there is no valid one."""
     with suppress(InvalidManifestError):
-        return None if current is None else read_manifest(current.data)
+        return None if document is None else read_manifest(document.data)
     return None
 
 

@@ -216,7 +216,7 @@ def _choose(
     signer = Signer(identity, fleet.of_all_sites)
     lineage = Lineage(name, fleet, signer)
     current = lineage.current
-    if current is None or lineage.is_outdated:
+    if current is None or lineage.missed:
         current = history[-1].manifest
     if replaces is not None and current.version != replaces:
         raise ModelUnusable(
@@ -269,10 +269,13 @@ def _find_earlier(
     if version is not None:
         earlier = [entry for entry in history if entry.manifest.version == version]
     else:
-        files = [_used_files(entry.manifest) for entry in history]
         # A version is as old as its first publication, since a rollback publishes it again.
-        older = list(takewhile(lambda each: each != _used_files(current), files))
-        others = [entry for entry, each in zip(history, files, strict=True) if each in older]
+        older = list(takewhile(lambda entry: not _is_same(entry.manifest, current), history))
+        others = [
+            entry
+            for entry in history
+            if any(_is_same(entry.manifest, old.manifest) for old in older)
+        ]
         candidates = [entry for entry in others if not _is_rejected(entry, history)]
         earlier = [entry for entry in candidates if not entry.unused] or candidates
     if earlier:
@@ -294,8 +297,16 @@ def _find_earlier(
 
 def _is_rejected(version: PublishedVersion, history: list[PublishedVersion]) -> bool:
     """Return whether devices rejected a version's files when they were last published."""
-    files = _used_files(version.manifest)
-    return [entry for entry in history if _used_files(entry.manifest) == files][-1].is_rejected
+    return [each for each in history if _is_same(each.manifest, version.manifest)][-1].is_rejected
+
+
+def _is_same(one: Manifest, other: Manifest) -> bool:
+    """Return whether two manifests give the same results, or are one version that has inherited different ranges."""
+    if one.version == other.version and _used_files(one.as_stated()) == _used_files(
+        other.as_stated()
+    ):
+        return True
+    return _used_files(one) == _used_files(other)
 
 
 def _used_files(manifest: Manifest) -> tuple[object, ...]:

@@ -5,13 +5,17 @@ import pytest
 from onnx import TensorProto
 from onnx.helper import make_node
 
+from flockmq.features.learning.refit.classifier import version_id
 from flockmq.models.packing.builder import check_sample
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.engine.model_kinds import kind_of
 from flockmq_agent.models.manifest import manifest_of_stage
 from flockmq_agent.models.packages.package import read_package
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.identity.member import Role
 from tests.agent.inference import model_kinds as kinds
 from tests.agent.inference.workbench import MODEL, Workbench
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.models.publishing.reporting_fleet import Fleet
 
 DOUBLING = kinds.doubling(kinds.FLOAT, (1, 2))
@@ -55,6 +59,24 @@ def test_failed_version_does_not_take_the_ranges_away(operator):
     operator.publish(options="--range y=0:0.5")
     operator.publish(options="--range none", state="failed")
     assert operator.publish().named_ranges == SLOW
+
+
+@pytest.mark.parametrize("missed", [1, 2], ids=["an older version", "no version"])
+def test_ranges_pass_on_through_a_broker_that_has_missed_their_version(operator, tmp_path, missed):
+    """That may be a device that was away, or the backbone after a publication within the site."""
+    fleet, values = operator.fleet, []
+    fleet.identity = FleetIdentities(tmp_path, now_ms=wall_ms()).join("desk", Role.OPERATOR)
+    for options in "--range y=0:3", "--range y=0:0.5":
+        values.append(dict(fleet.seen.retained))
+        operator.publish(options=options)
+    fleet.seen.retained.clear()
+    fleet.seen.retained.update(values[-missed])
+    assert operator.publish().named_ranges == SLOW
+
+
+def test_refit_takes_a_version_with_inherited_ranges_for_that_of_its_package(operator):
+    operator.publish(options="--range y=0:0.5")
+    assert version_id(operator.publish()) == version_id(operator.package.draft)
 
 
 def test_going_back_restores_the_ranges_that_a_version_ran_with(operator):

@@ -18,6 +18,7 @@ from flockmq_agent.core.signed_documents.history import TriedVersion
 from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.engine.model_kinds import Kind
+from flockmq_agent.engine.model_options import ModelOptions, OutputRange
 from flockmq_agent.models.file_digests import digests_of, sha256_of
 from flockmq_agent.models.manifest import (
     Detection,
@@ -45,10 +46,10 @@ class Desk:
     def __str__(self):
         return "a"
 
-    def publish(self, version, state):
+    def publish(self, version, state, **fields):
         """Publish a version; the device then reports this state about it."""
         variant = Variant(kind=Kind.TFLITE, content=digests_of(version.encode()))
-        draft = manifest(version=version, variants=(variant,), rollout=CAREFUL)
+        draft = manifest(version=version, variants=(variant,), rollout=CAREFUL, **fields)
         self.add(
             sign_version(draft, self.fleet, Signer(self.identity, self.fleet.retained), days=1),
             state,
@@ -99,6 +100,18 @@ def test_second_rollback_does_not_return_to_the_version_that_the_first_has_left(
     with pytest.raises(ModelMissing, match=r"no usable version older than 1; .* --to VERSION"):
         desk.roll_back()
     assert desk.roll_back(version="4") == "4"
+
+
+@pytest.mark.slow
+def test_rollback_does_not_return_to_the_version_whose_ranges_an_older_one_has_inherited(
+    tmp_path, monkeypatch
+):
+    desk, clipped = Desk(tmp_path, monkeypatch), ModelOptions(ranges=(OutputRange(0, ((0, 1),)),))
+    for version in "12":
+        desk.publish(version, "active")
+    desk.publish("3", "active", declared=clipped)
+    desk.publish("2", "active", declared=clipped, ranges_are="inherited")
+    assert desk.roll_back() == "1"
 
 
 @pytest.mark.slow

@@ -26,9 +26,10 @@ def cpu_variants(draft: Draft) -> list[Variant]:
 
 
 def version_id(draft: Draft) -> str:
-    """Return a digest of what decides a version's answers. Its name and a compiled file do not count."""
+    """Return a digest of what decides a version's answers, without its name, compiled files and inherited ranges."""
     files = [variant.content.sha256 for variant in cpu_variants(draft)]
-    return sha256(msgspec.json.encode((files[:1], draft.declared or AS_DECLARED))).hexdigest()
+    options = draft.as_stated().declared or AS_DECLARED
+    return sha256(msgspec.json.encode((files[:1], options))).hexdigest()
 
 
 def scores_output(options: ModelOptions) -> int:
