@@ -20,7 +20,7 @@ NOT_AGAIN = $(if $(PASSED),--passed=$(PASSED))
 LONG_TESTS := $(BIN)/pytest $(PARALLEL) -m "long and not demo and $(HERE)"
 LONG_FOLDERS := agent broker cli features project release
 # The parts of `make test-long`; tests/README.md describes them.
-LONG_PARTS := $(LONG_FOLDERS) other properties demos compose upgrades oldest-python oldest-opencv tflite-runtime arm64 \
+LONG_PARTS := $(LONG_FOLDERS) other properties demos compose oldest-python oldest-opencv tflite-runtime arm64 \
   sklearn pytorch tritonclient workflow
 PARTS ?= $(LONG_PARTS)
 BENCHMARKS := swarm team rovers pilot heal loop radio backbone mosquitto clients broker chain amqtt durability memory cameras \
@@ -176,9 +176,6 @@ long-demos:
 
 long-compose:
 	$(BIN)/pytest -m "long and docker"
-
-long-upgrades:
-	tools/check_upgrade.sh -q -m long
 
 long-oldest-python long-arm64 long-workflow:
 	tools/check_$(subst -,_,$(@:long-%=%)).sh

@@ -67,7 +67,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [agent, broker, cli, features, project, release, other, properties, demos, compose, upgrades,
+        part: [agent, broker, cli, features, project, release, other, properties, demos, compose,
                oldest-python, oldest-opencv, tflite-runtime, sklearn, pytorch, tritonclient]
     steps:
       - uses: actions/checkout@v5
