@@ -3,20 +3,17 @@
 import asyncio
 import json
 import shlex
-import time
 
 import aiomqtt
 import pytest
 
 from flockmq.cli.apps.swarm.template import create_swarm
-from flockmq.cli.board.update_trial import signs_in
 from flockmq.cli.commands.swarm.stop import Confirmations, change_stop
 from flockmq.cli.connection.connect import Target
 from flockmq.testing import LocalFleet, LocalSwarm, until
 from flockmq.version import version
 from flockmq_agent.contract.local_topics import MOTORS_TOPIC, STOP_TOPIC
 from flockmq_agent.core.reports.activity import VARIABLE, read_activity
-from flockmq_agent.fleet.activity.part import ActivityPart
 from flockmq_agent.fleet.settings.stop_set import order_topic, read_order
 from tests.agent.fleet.stop_signal.robots import order
 from tests.cli.apps.swarm.live import own_swarm
@@ -122,16 +119,15 @@ async def test_go_beyond_a_partition_does_not_lift_a_stop_that_it_has_not_seen(
 
 @pytest.mark.slow
 @pytest.mark.virtual_time
-async def test_update_of_a_stopped_rover_needs_no_results(folder, monkeypatch):
+async def test_installer_learns_that_a_rover_is_stopped(folder, monkeypatch):
     monkeypatch.setenv(VARIABLE, str(file := folder / "activity.json"))
     async with LocalFleet() as fleet:
         device = await fleet.add_device({"device": "r1", "swarm": str(folder)})
-        device._parts.require(ActivityPart)._results_s.extend([time.monotonic()] * 2)
         await asyncio.sleep(2)
-        assert signs_in(read_activity(file)).has_results
+        assert not read_activity(file).is_withheld
         await order(device, "true")
         await asyncio.sleep(2)
-        assert not signs_in(read_activity(file)).has_results
+        assert read_activity(file).is_withheld
 
 
 @pytest.mark.slow
