@@ -21,10 +21,11 @@ def release(
         ),
     ] = False,
 ) -> None:
-    """Let a blocked robot resume, once you have checked its path; or release a lost robot that you have taken away.
+    """Let a blocked robot resume, or forget a lost one.
 
-    The robot forgets the lost objects and failed cameras within 5 m, or within the range of its inputs up to 10 m, and
-    says what it has kept. It still stops for whatever is detected. Ask any device of its site, as an operator.
+    First check the robot's path, or take the lost robot away. A blocked robot forgets the lost objects and failed
+    cameras within 5 m, or within the range of its inputs up to 10 m, and says what it has kept. It still stops for
+    whatever is detected. Ask any device of its site, as an operator.
 
     If the robot's poses have stopped, the whole fleet forgets its last pose instead, and nothing else. While that
     robot's device is up, --all still goes to the robot.
