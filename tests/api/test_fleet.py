@@ -98,7 +98,7 @@ assert len(glob.glob(f"{tempfile.gettempdir()}/flockmq-*")) == 1, "the parent's 
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_forked_child_connects_itself_and_leaves_the_link_of_its_parent_alone(kitchen, tmp_path):
     done = subprocess.run(
         [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORKING, f"127.0.0.1:{kitchen.port}"],
@@ -158,7 +158,7 @@ def test_programs_reuse_the_names_of_those_that_have_ended(kitchen, loop):
     assert lasting.device not in names
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_messages_published_just_before_the_end_arrive(kitchen, loop):
     async def listen():
         return kitchen.messages("n")

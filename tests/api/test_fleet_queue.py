@@ -86,6 +86,7 @@ async def test_jobs_right_after_two_devices_have_linked_are_done_once(seed):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     "seed",
     [
@@ -133,6 +134,7 @@ async def test_robot_that_is_killed_while_it_sends_pictures_repeats_only_the_tas
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("loses_power", "within_s"), [(False, 4), (True, 6)])
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.virtual_time
@@ -150,6 +152,7 @@ async def test_queue_of_a_killed_program_goes_on_elsewhere_soon(seed, loses_powe
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("has_waited_alone", [False, True])
 @pytest.mark.parametrize("first_dies", [False, True])
 @pytest.mark.virtual_time
@@ -183,7 +186,7 @@ async def test_robot_that_comes_late_helps_with_the_backlog_and_keeps_it(
 
 
 @pytest.mark.slow
-@pytest.mark.long_cases(keep_every=5)
+@pytest.mark.long_cases
 @pytest.mark.parametrize("returns_s", [None, 5, 7])
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.virtual_time

@@ -58,6 +58,7 @@ async def test_two_robots_do_each_task_once():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("name", [each for each in vars(robot_tests) if each.startswith("test_")])
 def test_tests_of_the_robots_pass(name):
     getattr(robot_tests, name)()

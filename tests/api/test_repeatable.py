@@ -94,7 +94,7 @@ def test_thread_of_a_program_may_wait_for_the_loop():
     assert run(main())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_same_story_gives_the_same_messages_at_the_same_times():
     command = [sys.executable, "-c", "from tests.api.repeatable_story import main; main()"]
     here = [str(each) for each in run(story())]

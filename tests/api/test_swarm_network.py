@@ -24,7 +24,7 @@ async def form_a_team(swarm):
     assert gets_datagrams(swarm, "r2", "r1")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_rovers_form_a_team_and_again_after_a_split_and_a_kill():
     async def story():
         async with LocalSwarm(TEAM, devices=2) as swarm:
@@ -41,7 +41,7 @@ def test_rovers_form_a_team_and_again_after_a_split_and_a_kill():
     run(story())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_datagrams_are_lost_as_often_as_asked():
     async def story():
         async with LocalSwarm(TEAM, devices=2, loss=0.3) as swarm:

@@ -74,7 +74,7 @@ def test_template_runs_through_a_kill_and_a_rollout_in_this_process(folder, caps
     assert "hardware" not in sys.modules
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_seed_repeats_a_team_through_a_split_and_a_kill(team):
     async def story():
         async with LocalSwarm(team, devices=2) as swarm:
@@ -174,7 +174,7 @@ def test_crash_fails_the_test_with_its_cause(folder, line, message):
         ("shared_simulator.py", "def create_simulator(seed): return 1", r"def __init__\(self, name, simulator=None\)"),
     ],
 )  # fmt: skip
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 def test_folder_that_needs_real_time_is_told_what_to_change(folder, file, line, message):
     (folder / file).touch()
     append(folder / file, line)

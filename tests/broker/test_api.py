@@ -30,7 +30,7 @@ def test_each_offered_name_exists_and_others_do_not(module):
     assert not hasattr(api, "unknown")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_each_offered_name_is_used():
     paths = [*AGENT.rglob("*.py"), *(ROOT / "flockmq").rglob("*.py")]
     used = set().union(*map(imports_of, paths))

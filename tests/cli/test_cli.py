@@ -66,7 +66,7 @@ def test_broker_deletes_its_temporary_folder_when_the_terminal_closes(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_sighup_reloads_the_users_and_keeps_the_device_running(tmp_path):
     written(tmp_path / "users", f"anna viewer {STORED}")
     with device(device_toml(tmp_path, '[users]\nanonymous = "viewer"')) as (process, port, _):
@@ -75,7 +75,7 @@ def test_sighup_reloads_the_users_and_keeps_the_device_running(tmp_path):
         assert "lot-1" in output_of("status", "--port", port)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_sub_ends_when_its_reader_does(kitchen):
     output_of("pub", "--port", kitchen, "--retain", "pipe/door", "open")
     with running("sub", "--port", kitchen, "pipe/door") as process:
@@ -93,6 +93,7 @@ def test_full_disk_is_a_one_line_error(monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("command", ["--version", "doctor", "fleet --help"])
 def test_output_on_a_full_disk_is_a_one_line_error(command):
     with Path("/dev/full").open("w") as full:
@@ -104,7 +105,7 @@ def test_output_on_a_full_disk_is_a_one_line_error(command):
     assert (done.returncode, done.stderr) == (2, said)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_broker_keeps_its_state_directory(tmp_path):
     state = str(tmp_path / "state")
     incarnations = []
@@ -130,7 +131,7 @@ main()
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("command", ["run", "broker"])
 def test_signal_ends_the_process_while_state_is_loaded(tmp_path, command, number):
@@ -146,6 +147,7 @@ def test_signal_ends_the_process_while_state_is_loaded(tmp_path, command, number
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("closed", ["<&-", "2>&-", "<&- 2>&-"])
 def test_broker_runs_with_closed_standard_streams(closed):
     command = ["sh", "-c", f'exec "$@" {closed}', "sh", *PROGRAM, "broker", "--port", "0"]
@@ -156,7 +158,7 @@ def test_broker_runs_with_closed_standard_streams(closed):
         assert process.returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_broker_runs_when_its_output_is_not_read():
     reader, writer = os.pipe()
     os.close(reader)
@@ -330,7 +332,7 @@ def lot(tmp_path_factory):
             yield config, port
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_invalid_payload_is_counted(lot):
     _, port = lot
     publish(port, "flock/v1/town/obstacle/lot-1/x", '{"kind": 7}')
@@ -339,7 +341,7 @@ def test_invalid_payload_is_counted(lot):
     assert "flock/v1/town/obstacle/lot-1/x" in shown["last_invalid"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_port_in_use_is_reported(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])

@@ -36,6 +36,7 @@ def test_unknown_command_is_compared_with_all(call):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("imported", "unused"),
     [

@@ -25,7 +25,7 @@ COMMANDS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["full", pytest.param("read-only", marks=pytest.mark.long)])
 def test_commands_name_the_cause_and_spoil_nothing(tmp_path, how):
     with small_disk(tmp_path / "disk") as disk:

@@ -32,7 +32,7 @@ def test_no_two_parts_have_the_same_name():
     assert len({part.name for part in PARTS}) == len(PARTS)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_device_runs_without_the_features_and_the_command_line(tmp_path):
     command = [sys.executable, "-c", WITHOUT_FEATURES, tmp_path]
     assert subprocess.check_output(command, text=True) == "1 a\n"

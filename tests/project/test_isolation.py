@@ -57,7 +57,7 @@ def run_pytest(folder, tests):
     return done.stdout + done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.skipif(
     (3, 14) <= sys.version_info < (3, 14, 5),
     reason="the incremental collector has no middle generation, so this garbage waits for a full collection",

@@ -20,7 +20,7 @@ def test_thirds(case): ...
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_long_cases_keeps_the_first_case_and_every_nth(tmp_path):
     (tmp_path / "test_cases.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-q", "--collect-only"]

@@ -11,7 +11,7 @@ def test_shard_that_does_not_exist_is_refused(text):
         Shard.parse(text)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("fault", "message"),
     [("raise KeyError('planted')", "KeyError: 'planted'"), ("os._exit(3)", "shard 2/2")],

@@ -56,7 +56,7 @@ async def stand_beside_a_cart(device):
         await send(device, [thing("cart", 0, 4)])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("ending", ["old", "new"])
 async def test_scans_commands_and_fallbacks_cross_in_both_directions(tmp_path, ending):
     unpack((DATA / "release-0.5.0" / "folders.tar.gz").read_bytes(), tmp_path)

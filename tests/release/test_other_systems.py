@@ -34,7 +34,7 @@ def test_apple_silicon_gets_every_dependency():
     assert not [name for name, only in markers.items() if only and not only.evaluate(APPLE_SILICON)]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_mac_makes_a_fleet_publishes_its_model_and_watches_it(mac, tmp_path):
     for line in (
         "swarm new swarm",
@@ -54,6 +54,7 @@ def test_mac_makes_a_fleet_publishes_its_model_and_watches_it(mac, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("line", ["swarm run swarm", "demo", "run"])
 def test_mac_says_which_commands_need_linux(mac, tmp_path, line):
     output_of("swarm", "new", "swarm", cwd=tmp_path)
@@ -61,7 +62,7 @@ def test_mac_says_which_commands_need_linux(mac, tmp_path, line):
     assert_needs_linux(flockmq(*line.split(), **mac))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_mac_says_that_the_test_of_a_swarm_needs_linux(mac):
     program = "from flockmq.testing import LocalSwarm; LocalSwarm('.')"
     done = subprocess.run(

@@ -57,7 +57,7 @@ async def test_refused_neighbour_is_dialled_once_in_a_pause_and_linked_after_its
         await until(lambda: not named(new), "the end of the problem")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_release_without_a_release_in_its_hello_is_refused_and_named(tmp_path):
     with old_broker(environment("0.15.0", tmp_path / "code"), tmp_path / "old") as (_, port):
         async with flockmq.Device(settings(tmp_path, "new", old=port)) as new:

@@ -57,7 +57,7 @@ class Client:
         await asyncio.to_thread(self._client.loop_stop)  # the nodes must answer pings meanwhile
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_nothing_is_lost_through_a_device_of_the_release(release, tmp_path):
     async def story(old):
         client = Client(old.port)
@@ -140,7 +140,7 @@ def test_state_with_a_large_value_serves_the_release_and_is_whole_afterwards(rel
     asyncio.run(restore())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_obstacles_cross_the_release_between_two_deflated_links(release, tmp_path):
     with old_broker(release, tmp_path / "old") as (_, port):
         b, c = [await start(name, tmp_path, [Old(port)]) for name in "bc"]

@@ -37,6 +37,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("tags", ["", "mac", pytest.param("signed", marks=pytest.mark.long)])
 async def test_searched_ground_reaches_a_robot_behind_the_last_release(tmp_path, tags):
     identities = FleetIdentities(tmp_path / "fleet", "home", time.time_ns() // 1_000_000)

@@ -78,6 +78,7 @@ async def has_cows(total, *devices):
     await until(lambda: totals() == {total}, f"{total} on both releases")
 
 
+@pytest.mark.long
 async def test_shared_state_crosses_the_release_which_has_the_same_totals(settings, old_device):
     async with flockmq.Device(settings("a")) as a, flockmq.Device(settings("b")) as b:
         with old_device(settings("old", a, b)):
@@ -124,6 +125,7 @@ async def test_state_survives_the_way_back_to_the_release_and_the_next_upgrade(
                 assert device.records("t") == {"k": 1}
 
 
+@pytest.mark.long
 async def test_claims_and_removals_cross_the_release(settings, old_device):
     floor = {"floor": {"pose": "pose", "body": {"kind": "robot"}}}
     pose = {"x_m": 0, "y_m": 0, "heading_rad": 0, "claim": "s1", "load_kg": 2}
@@ -153,6 +155,7 @@ async def test_removal_survives_the_way_back_to_the_release_and_the_next_upgrade
         assert list(a.world.snapshot().obstacles) == [("a", "s2")]
 
 
+@pytest.mark.long
 async def test_release_shows_and_passes_on_targets_their_removals_and_dismissals(
     settings, old_device
 ):
@@ -171,6 +174,7 @@ async def test_release_shows_and_passes_on_targets_their_removals_and_dismissals
             await until(lambda: b.world.floor("map").is_dismissed("1-a"), "the dismissal beyond it")
 
 
+@pytest.mark.long
 async def test_removed_and_dismissed_objects_stay_so_through_the_way_back_and_the_next_upgrade(
     settings, old_device
 ):

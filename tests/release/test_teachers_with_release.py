@@ -57,6 +57,7 @@ async def test_old_helper_answers_a_new_caller(tmp_path, call):
         assert not camera.problems
 
 
+@pytest.mark.long
 async def test_old_caller_is_answered_by_a_helper_that_offers_jpeg(tmp_path, call):
     workbench = Workbench(tmp_path, call)
     alike = workbench.version(classifier(16, [0, 1, 2]), f"--name large {SIGNED}", list(COLOURS))

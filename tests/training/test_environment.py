@@ -59,7 +59,7 @@ def flat(seen):
     return [[array.tolist() for one in step.values() for array in one.values()] for step in seen]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_pettingzoo_accepts_it(make):
     options = {"seconds": 3, "loss": 0.1, "delay_s": (0, 0.2), "splits": [(1, 2, ["r1"])]}
     parallel_api_test(make(**options), num_cycles=100)
@@ -111,7 +111,7 @@ def episode_of(env):
         return flat(play(env, seed=3))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_seed_repeats_an_episode_in_other_processes_and_in_a_notebook(make):
     env = make(seconds=2, loss=0.2, delay_s=(0, 0.1))
     here = flat(play(env, seed=3))
@@ -135,7 +135,7 @@ def neighbour_y(env):
     return np.array(lags)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_delay_loss_and_splits_change_what_a_rover_knows(make):
     assert np.abs(neighbour_y(make(seconds=3))).max() < 0.3
     assert np.isnan(neighbour_y(make(seconds=3, delay_s=0.45))).sum() == 4
@@ -230,6 +230,7 @@ def test_recurrent_version_keeps_a_state_for_each_rover_and_episode(make, templa
     ],
 )  # fmt: skip
 @pytest.mark.slow
+@pytest.mark.long_cases
 def test_wrong_action_is_refused_and_changes_nothing(make, actions, message):
     env = make(devices=1)
     env.reset()
@@ -251,7 +252,7 @@ def test_wrong_option_is_named(make, options):
         make(**options)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_model_without_inputs_and_crash_are_explained(make, tmp_path):
     folder = shutil.copytree(TEAM, tmp_path / "team")
     edit(folder / "rover.toml", "pose/battery_low", "pose/battery")
@@ -271,8 +272,8 @@ def test_settings_that_do_not_run_in_training_are_refused(make, template):
         make(template)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("section", ["Tests on virtual time", "A training environment"])
-@pytest.mark.slow
 def test_example_of_the_manual_runs(section, monkeypatch):
     monkeypatch.chdir(ROOT)
     exec(blocks("docs/features/training.md", section)[0].text, {})
@@ -307,7 +308,7 @@ def test_hardware_keeps_the_episodes_time_seed_and_pace(make, template):
     assert random.getstate() == own_state
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_environments_in_two_threads_take_turns(make):
     before, envs = (time.time, threading.Lock), [make(seconds=1) for _ in range(2)]
     with ThreadPoolExecutor(2) as pool:
@@ -315,7 +316,7 @@ def test_environments_in_two_threads_take_turns(make):
     assert one == other and (time.time, threading.Lock) == before
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_split_is_noticed_as_soon_as_on_devices(make, template):
     async def on_devices():
         async with LocalSwarm(template) as swarm:

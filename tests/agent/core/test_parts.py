@@ -115,7 +115,7 @@ for part in PARTS:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("tables", [{}, {"http": {"port": 0}}])
 def test_device_imports_no_part_that_it_lacks(tmp_path, tables):
     config = {"device": "a", "site": "s", "state": str(tmp_path), "broker": {"port": 0}} | tables

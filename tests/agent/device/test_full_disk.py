@@ -17,8 +17,7 @@ from tests.support.program import (
 from tests.support.small_disk import small_disk
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("how", "reason"),
     [

@@ -15,6 +15,7 @@ TOPIC = "flock/v1/home/sensor/barn/meter"
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("keep", [None, "7d"])
 @pytest.mark.virtual_time
 async def test_only_kept_readings_arrive_after_a_cut_and_the_world_takes_no_old_one(keep):

@@ -95,7 +95,7 @@ def assert_one_world(fleet):
 
 
 @pytest.mark.slow
-@pytest.mark.long_cases(keep_every=3)
+@pytest.mark.long_cases
 @pytest.mark.parametrize("tags", ["mac", "signed"])
 @pytest.mark.parametrize("is_replaced", [False, True])
 def test_old_and_new_boards_agree_on_the_obstacles_of_a_revoked_device(tags, is_replaced):
@@ -134,7 +134,7 @@ def test_status_that_nobody_could_refute_does_not_silence_a_successor():
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_absent_device_and_its_readings_outlast_the_revocation_of_its_reporter():
     async def story(fleet):
         a, b, c = await start(fleet, "abc")
@@ -156,7 +156,7 @@ def test_absent_device_and_its_readings_outlast_the_revocation_of_its_reporter()
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_report_made_after_the_revocation_is_never_deleted():
     async def story(fleet):
         links = [set(each) for each in ("ca", "cd", "ab", "bd")]
@@ -181,8 +181,7 @@ def test_report_made_after_the_revocation_is_never_deleted():
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases(keep_every=3)
+@pytest.mark.long
 @pytest.mark.parametrize("tags", ["mac", "signed"])
 @pytest.mark.parametrize("end", ["kill", "stop"])
 def test_clients_learn_that_a_revoked_device_is_lost_and_get_no_empty_message(tags, end):
@@ -290,7 +289,7 @@ async def problems_during(fleet, seconds):
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_nobody_is_blamed_when_a_wiped_board_returns_after_revocations():
     async def story(fleet):
         a, b, _ = await start(fleet, "abc")
@@ -308,7 +307,7 @@ def test_nobody_is_blamed_when_a_wiped_board_returns_after_revocations():
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_wiped_board_that_is_revoked_suspects_its_own_certificate():
     async def story(fleet):
         a, b, _ = await start(fleet, "abc")

@@ -82,7 +82,7 @@ class Pump:
         ]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("how", "when"),
     [

@@ -51,7 +51,7 @@ asyncio.run(device())
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_first_fork_server_is_forked_and_later_ones_are_programs(tmp_path):
     config = tmp_path / "device.toml"
     config.write_text('[model]\nname = "occupancy"\n')

@@ -75,6 +75,7 @@ async def test_stop_ends_the_current_inference_and_leaves_no_process():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("turns", [0, 1, 2, 3])
 async def test_cancelled_stop_completes(own_fork_server, turns):
     """A device may stop while it ends a worker for another reason."""
@@ -193,7 +194,7 @@ async def test_restarted_client_keeps_no_memory_of_earlier_workers():
     assert client.statistics().inferences == 3
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_no_descriptor_or_process_is_left_open(own_fork_server):
     def held():
         gc.collect()

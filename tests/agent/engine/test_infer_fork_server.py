@@ -160,7 +160,7 @@ def test_workers_have_no_pipe_of_a_fork_server_that_uvloop_starts():
         runner.run(scenario())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_fork_server_keeps_nothing_of_200_ended_workers():
     async with held() as fork:
         pid = await forked(fork)
@@ -299,7 +299,7 @@ async def test_cancelled_start_leaves_no_worker():
         assert threads(pid) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_orphaned_workers_are_reaped_by_the_device():
     """This happens in a container, where the device is process 1."""
     program = """

@@ -33,6 +33,7 @@ def follow_recipe(machine):
     machine.options["env"]["PYTHONPATH"] = str(code)
 
 
+@pytest.mark.long
 def test_new_runtime_is_packed_rolled_out_run_and_shown_and_falls_back_to_the_cpu(tmp_path):
     with two_machines(tmp_path) as (machine, _):
         follow_recipe(machine)

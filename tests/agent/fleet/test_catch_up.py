@@ -70,6 +70,7 @@ async def test_status_has_a_problem_only_while_the_device_catches_up():
         assert "catch_up" not in published_problems(fleet.device("a"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_world_has_the_missed_obstacles_once_it_has_caught_up(monkeypatch, restarts):
     monkeypatch.setattr(network, "LATENCY_S", 0.05)
@@ -89,6 +90,7 @@ async def test_world_has_the_missed_obstacles_once_it_has_caught_up(monkeypatch,
         assert len(dict(seen)["caught_up"].obstacles) == 400
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("rover", ["a", "z"])
 async def test_device_catches_up_although_a_write_is_always_in_transit(monkeypatch, rover):
     async def count(device):
@@ -128,6 +130,7 @@ async def test_broker_that_relays_other_devices_is_a_neighbour():
         await until(lambda: state(fleet.device("b")) == "caught_up", "the state")
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("when", "equals"), [("catch-up/alone", True), ("catch-up/state", "alone")]
 )

@@ -83,6 +83,7 @@ def status(board):
     return text.getvalue()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tags", ["", "signed"])
 def test_rover_that_gets_the_time_undoes_no_later_change(tags):
     async def story(fleet):
@@ -113,6 +114,7 @@ async def set_up_days_apart(fleet, names="ab"):
     return boards
 
 
+@pytest.mark.long
 def test_expired_obstacles_stay_gone_and_lifetimes_continue_after_each_boot():
     async def story(fleet):
         both = early, late = await set_up_days_apart(fleet)
@@ -144,7 +146,7 @@ def test_rover_resumes_the_fleets_time_alone_and_its_status_shows_it():
     run(story)
 
 
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize("tags", ["", "mac", "signed"])
 def test_mistyped_year_is_cured_by_the_steps_in_operate(tags):
     """A clock that is set by hand is some seconds off, and does not count as synchronised."""
@@ -185,6 +187,7 @@ def test_mistyped_year_is_cured_by_the_steps_in_operate(tags):
     run(story, tags)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tags", ["", "mac"])
 def test_obstacles_from_before_a_power_cut_end_everywhere_once_their_rover_has_the_time(tags):
     async def story(fleet):
@@ -214,6 +217,7 @@ def test_obstacles_from_before_a_power_cut_end_everywhere_once_their_rover_has_t
     run(story, tags)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("how", ["kill", "power"])
 def test_last_weeks_obstacle_ends_although_the_time_comes_only_after_further_starts(how):
     async def story(fleet):

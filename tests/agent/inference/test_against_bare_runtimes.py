@@ -180,6 +180,7 @@ class Filling(Features):
         into.flat = np.concatenate([*self.kind.readings[self.at].values()], axis=None)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("features", ["Named", "Filling"])
 async def test_features(workbench, name, features):
     kind = KINDS[name]
@@ -213,7 +214,7 @@ async def over_http(device, inputs):
     }
 
 
-@pytest.mark.long_cases(keep_every=2)
+@pytest.mark.long_cases
 async def test_settings_helper_program_and_http(workbench, name, monkeypatch):
     kind = KINDS[name]
     draft, printed = workbench.pack(kind.model, kind.options, kind.labels)
@@ -258,7 +259,7 @@ async def test_settings_helper_program_and_http(workbench, name, monkeypatch):
         kind.check([each["outputs"] for each in results])
 
 
-@pytest.mark.long_cases(keep_every=2)
+@pytest.mark.long_cases
 async def test_stages(workbench, name):
     kind = KINDS[name]
     draft, printed = workbench.pack(
@@ -283,6 +284,7 @@ async def test_stages(workbench, name):
         kind.check([each["outputs"] for each in results])
 
 
+@pytest.mark.long_cases
 def test_refit(workbench, name):
     """The first two classes are to tell the sign of the first value."""
     kind, folder = KINDS[name], workbench.folder

@@ -123,6 +123,7 @@ def reader_problems(running):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("who", "table"),
     [

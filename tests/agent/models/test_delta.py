@@ -37,6 +37,7 @@ def fine_tuned(base, begin, length, steps):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("length", "steps", "share"),
     [(320_000, 0.3, 0.03), (320_000, 1.0, 0.1), (100_000, 2.0, 0.05), (37_500, 40, 0.04)],
@@ -49,7 +50,7 @@ def test_delta_of_a_fine_tuned_layer_is_under_a_tenth_of_the_file(length, steps,
     assert apply_delta(delta, model()) == target
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_packed_bytes_are_passed_to_zlib_once(monkeypatch):
     """zlib would copy the rest of the stream at each step."""
     handed = []

@@ -114,8 +114,7 @@ def fleet(tmp_path, monkeypatch):
     return Rovers(tmp_path)
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize("settings", [FROM_MAP, COMMAND], ids=["map", "command"])
 async def test_dropping_needs_consent_but_adding_and_rolling_back_do_not(fleet, settings):
     async with fleet:
@@ -134,7 +133,7 @@ async def test_dropping_needs_consent_but_adding_and_rolling_back_do_not(fleet, 
         assert "goes back" in await fleet.model("publish drive-2 --wait-for 1 --within 60")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("consents", [True, False])
 async def test_rover_that_has_missed_versions_decides_like_the_fleet(fleet, consents):
     """Without `consents`, the operator's flag is for a version that still has the input."""

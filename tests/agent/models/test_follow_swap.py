@@ -66,6 +66,7 @@ async def test_version_runs_although_its_sample_gave_another_output_where_it_was
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("what", "reason"),
     [

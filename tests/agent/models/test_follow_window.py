@@ -42,6 +42,7 @@ async def watch(it, first, second):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("flag", "reason"),
     [

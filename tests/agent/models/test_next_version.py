@@ -37,6 +37,7 @@ async def first_rover(fleet, inputs):
     return rover
 
 
+@pytest.mark.long
 async def test_five_rovers_add_an_input_roll_out_with_canaries_and_roll_back_and_forward(fleet):
     async with fleet:
         r1, r2, parked, away = [
@@ -83,6 +84,7 @@ async def test_five_rovers_add_an_input_roll_out_with_canaries_and_roll_back_and
         assert "unused" not in await fleet.model("status drive --wait-for 5 --within 60")
 
 
+@pytest.mark.long
 async def test_parked_rover_refuses_a_longer_row_until_its_agent_sends_one(fleet):
     async with fleet:
         rover = await first_rover(fleet, OLD_INPUTS)
@@ -98,6 +100,7 @@ async def test_parked_rover_refuses_a_longer_row_until_its_agent_sends_one(fleet
         assert "r1 still runs version 2" in refusal and "inputs.obs has 3 values" in refusal
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("restarts", [0, 1])
 async def test_mismatch_that_shows_later_brings_the_previous_version_back(fleet, restarts):
     async with fleet:
@@ -115,6 +118,7 @@ async def test_mismatch_that_shows_later_brings_the_previous_version_back(fleet,
         await until(lambda: "it still runs 1" in rover.problems, "the problem")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_parked", [False, True])
 async def test_previous_version_drives_until_the_new_input_has_a_value(fleet, is_parked):
     async with fleet:
@@ -148,6 +152,7 @@ async def test_one_stray_reading_that_fits_a_refused_version_does_not_cost_the_w
         assert set(rover.versions) == {"1"}
 
 
+@pytest.mark.long
 async def test_version_that_once_lacked_an_input_is_proven_after_its_probation(fleet, monkeypatch):
     monkeypatch.setattr(version_switcher, "PROBATION_S", 0.5)
     async with fleet:
@@ -183,6 +188,7 @@ async def test_doctor_checks_the_settings_against_the_stored_versions(fleet):
         assert [finding.split()[0] for finding in await rover.doctor()] == ["ok", "warn"]
 
 
+@pytest.mark.long
 async def test_publish_warns_of_a_used_name_and_of_a_lost_output(fleet):
     async with fleet:
         await first_rover(fleet, OLD_INPUTS)
@@ -201,6 +207,7 @@ async def test_publish_warns_of_a_used_name_and_of_a_lost_output(fleet):
         assert len(set(re.findall(r"1 \(file (\w+)\)", await fleet.model("history")))) == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("absence", ["down", "lost"])
 async def test_absent_device_does_not_count_as_running_the_version(fleet, absence):
     async with fleet:
@@ -215,6 +222,7 @@ async def test_absent_device_does_not_count_as_running_the_version(fleet, absenc
         assert f"1 {absence} it last ran version 1" in await fleet.model("status")
 
 
+@pytest.mark.long
 async def test_publish_warns_of_an_output_in_another_shape(fleet):
     async with fleet:
         await first_rover(fleet, OLD_INPUTS)
@@ -224,6 +232,7 @@ async def test_publish_warns_of_an_output_in_another_shape(fleet):
         assert "warning" not in await fleet.publish(3, squeezed.replace("Max", "Min"))
 
 
+@pytest.mark.long
 async def test_fleet_does_not_follow_a_version_that_ends_its_canarys_agent(fleet, monkeypatch):
     monkeypatch.setattr(agents, "RETURN_S", 0)
     monkeypatch.setattr(selection, "ROUND_NS", 60_000_000_000)
@@ -257,6 +266,7 @@ async def lose_agent(rover):
     await until(lambda: "driver is lost" in str(rover.device.report()["problems"]), "the loss")
 
 
+@pytest.mark.long
 async def test_canary_whose_agent_was_lost_before_proves_nothing_but_can_go_back(fleet):
     watched = "--canary-share 0.2 --health-window 1"
     async with fleet:
@@ -273,6 +283,7 @@ async def test_canary_whose_agent_was_lost_before_proves_nothing_but_can_go_back
         await until(lambda: rover.model["state"] == "active", "the way back")
 
 
+@pytest.mark.long
 async def test_version_answers_for_an_agent_that_the_unproven_one_before_has_ended(
     fleet, monkeypatch
 ):

@@ -87,7 +87,7 @@ def reason(each):
     return each.report()["models"]["occupancy"]["reason"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_other_devices_follow_when_the_canaries_are_healthy(tmp_path, monkeypatch):
     monkeypatch.setattr(canary_gate, "CHECK_INTERVAL_S", 0.05)
     models = tmp_path / "models"
@@ -107,7 +107,7 @@ async def test_other_devices_follow_when_the_canaries_are_healthy(tmp_path, monk
         assert all(proved < began for began in others)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_bad_version_stays_on_its_canaries_and_the_next_one_is_used(tmp_path, monkeypatch):
     monkeypatch.setattr(canary_gate, "CHECK_INTERVAL_S", 0.05)
     models = tmp_path / "models"
@@ -129,7 +129,7 @@ async def test_bad_version_stays_on_its_canaries_and_the_next_one_is_used(tmp_pa
             await until(lambda e=each: state(e) == ("1", "active"), "version 1")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_canary_without_inferences_releases_no_version(tmp_path, monkeypatch):
     """The version fails on real readings, which come only after its health window."""
     monkeypatch.setattr(canary_gate, "CHECK_INTERVAL_S", 0.05)

@@ -57,6 +57,7 @@ async def fetch_all(fleet):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("edges", "copies"),
     [
@@ -189,7 +190,7 @@ async def word(process):
     return verb, int(number)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_killed_process_fetches_at_most_one_chunk_twice(tmp_path):
     node = await start("a", tmp_path)
     publisher = Member(node, tmp_path)
@@ -234,6 +235,7 @@ def lie(member, kind):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", ["wrong", "garbage", "silent"])
 async def test_dishonest_neighbour_does_not_prevent_a_fetch(tmp_path, kind):
     async with members(tmp_path, ["ab", "bc"]) as fleet:

@@ -125,6 +125,7 @@ async def refused(trials, threads, compute_ms, times_as_slow):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("compute_ms", [1, 5, 10, 40])
 @pytest.mark.parametrize("threads", [0, 12, 24])
 async def test_version_of_equal_speed_is_accepted_on_a_busy_machine(virtual, threads, compute_ms):
@@ -138,6 +139,7 @@ async def test_single_measurement_would_refuse_good_versions(virtual, monkeypatc
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("threads", "compute_ms", "times_as_slow", "share"),
     [(0, 10, 2, 0.0), (0, 10, 5, 1.0), (12, 10, 6, 0.98), (24, 10, 6, 0.98), (24, 40, 5, 0.98)],

@@ -122,7 +122,7 @@ async def test_only_missing_files_and_deltas_are_uploaded(tmp_path):
         assert store_of(a).read(digests_of(bytes(changed)).sha256) == changed
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_files_of_stages_reach_a_device_that_asks_for_them(tmp_path):
     """It is two links away from the device that got them, and runs none of them before."""
     whole = on_the_desk(tmp_path / "desk", big=False)
@@ -219,6 +219,7 @@ async def test_wrong_bytes_are_rejected_from_any_sender(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("follows", [None, "another"])
 async def test_upload_reaches_a_following_device_through_others(tmp_path, follows):
     """The operator is connected to a device with another model or none, two links away."""
@@ -252,6 +253,7 @@ NEXT = {
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("why", NEXT)
 async def test_next_device_is_used_if_the_first_refuses(tmp_path, monkeypatch, why):
     found = on_the_desk(tmp_path / "desk")

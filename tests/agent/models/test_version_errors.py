@@ -233,6 +233,7 @@ async def compare(*, horizon_s=30.0, on_edge_tpu=False, seconds=0, start_s=0):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("start_s", [0, 400, 1_000])
 @pytest.mark.parametrize("horizon_s", [30.0, 900.0])
 async def test_versions_with_long_horizons_are_compared(horizon_s, start_s):

@@ -83,7 +83,7 @@ async def agreed_state(fleet):
     return first
 
 
-@pytest.mark.long_cases(keep_every=3)
+@pytest.mark.long_cases
 @pytest.mark.parametrize("tags", ["", "signed"])
 @pytest.mark.parametrize("error_s", [0, -HOUR_S])
 def test_missed_writes_are_undone_and_later_ones_stay(error_s, tags):
@@ -96,6 +96,7 @@ def test_missed_writes_are_undone_and_later_ones_stay(error_s, tags):
     run(story, tags)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("restarts", [False, True])
 def test_lagging_clock_spares_no_earlier_write(restarts):
     async def story(fleet):
@@ -110,7 +111,7 @@ def test_lagging_clock_spares_no_earlier_write(restarts):
     run(story)
 
 
-@pytest.mark.long_cases(keep_every=3)
+@pytest.mark.long_cases
 @pytest.mark.parametrize("error_s", [0, -HOUR_S])
 @pytest.mark.parametrize("end", ["no link", "stop", "kill", "power"])
 def test_later_writes_stay_however_the_wait_ends(end, error_s):
@@ -164,6 +165,7 @@ def test_later_writes_of_a_lagging_fleet_stay_if_the_rover_misses_the_time_of_a_
     run(story)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("later", "expected"), [([], AFTER_NEW_SHIFT), (LATER, AFTER_LATER)])
 def test_rover_that_alone_has_the_time_tells_earlier_writes_from_later_ones(later, expected):
     async def story(fleet):
@@ -211,6 +213,7 @@ def test_seen_writes_are_undone_although_their_clock_is_ahead():
     run(story)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("first", [0, 1])
 def test_later_of_two_waiting_operations_wins(first):
     async def story(fleet):
@@ -242,6 +245,7 @@ def test_queued_operations_undo_each_other_but_nothing_later():
     run(story)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("error_s", [0, -HOUR_S])
 def test_record_that_is_retained_right_after_a_clear_stays(error_s):
     async def clear_and_retain(device):
@@ -258,6 +262,7 @@ def test_record_that_is_retained_right_after_a_clear_stays(error_s):
     run(story)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("known", "tasks"), [("seen", ["weld"]), ("missed", ["dig", "weld"])])
 def test_element_of_unknown_age_stays_and_the_status_says_so(known, tasks):
     async def story(fleet):
@@ -270,6 +275,7 @@ def test_element_of_unknown_age_stays_and_the_status_says_so(known, tasks):
     run(story)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("restarted", "stock"), [("", 0), ("base", 2), ("rover", 2)])
 def test_set_removes_the_old_count_and_at_most_the_additions_of_a_brief_wait(restarted, stock):
     async def story(fleet):
@@ -290,6 +296,7 @@ def test_set_removes_the_old_count_and_at_most_the_additions_of_a_brief_wait(res
     run(story)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("later", "expected"), [([], AFTER_NEW_SHIFT), (LATER, AFTER_LATER)])
 def test_later_writes_stay_if_their_fleet_learns_the_time_before_the_link(later, expected):
     async def story(fleet):
@@ -303,6 +310,7 @@ def test_later_writes_stay_if_their_fleet_learns_the_time_before_the_link(later,
     run(story)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("idle_s", [0, 3])
 def test_operation_from_before_a_reboot_is_not_redated_by_the_time_without_power(idle_s):
     async def story(fleet):

@@ -89,6 +89,7 @@ LIVES = {
 }
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("life", "is_crash"), LIVES.values(), ids=LIVES)
 async def test_only_an_agent_that_ends_without_a_goodbye_crashes(tmp_path, life, is_crash):
     (path := tmp_path / "device.toml").write_text('device = "a"\n[broker]\nport = 0\n')
@@ -158,6 +159,7 @@ READERS = {
 }
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("life", "is_blamed"), READERS.values(), ids=READERS)
 async def test_only_a_reader_of_the_model_fails_its_version(tmp_path, life, is_blamed):
     (path := tmp_path / "device.toml").write_text('device = "a"\n[broker]\nport = 0\n')

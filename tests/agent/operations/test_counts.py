@@ -77,7 +77,7 @@ async def test_repetition_with_an_id_counts_once_also_after_a_kill():
         assert await merged(fleet, "a", "count/pits") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_only_the_latest_ids_are_remembered():
     async with swarm("a") as fleet:
         for number in range(OPERATION_IDS_MAX + 1):

@@ -164,7 +164,7 @@ async def test_agent_is_not_blamed_for_giving_up_on_a_slow_device():
         assert not device.problems
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_neighbour_names_the_agent_and_a_restart_of_the_device_raises_no_alarm():
     async with swarm("a", "b") as fleet:
 

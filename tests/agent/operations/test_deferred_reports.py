@@ -265,6 +265,7 @@ async def test_decisions_keep_a_deferred_report_for_as_long_as_a_published_one()
 @pytest.mark.parametrize("ahead_s", [-30, 0, 30])
 @pytest.mark.parametrize("is_sighting_later", [False, True])
 @pytest.mark.slow
+@pytest.mark.long_cases
 async def test_later_of_a_deferred_sighting_and_a_removal_wins_after_a_split(
     monkeypatch, ahead_s, is_sighting_later
 ):

@@ -153,7 +153,7 @@ def places_that_show(device, page):
     return {place for place, text in shown.items() if "zelt" in text}
 
 
-@pytest.mark.long_cases(keep_every=5)
+@pytest.mark.long_cases
 @pytest.mark.parametrize("is_off", [False, pytest.param(True, marks=pytest.mark.long)])
 @pytest.mark.parametrize("life", LIVES.values(), ids=LIVES)
 async def test_what_has_ended_is_gone(life, is_off):
@@ -188,6 +188,7 @@ async def test_what_has_ended_is_gone(life, is_off):
         assert horn == ["horn ON", "horn OFF", "horn ON"]
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("when", "condition", "topic", "payload"),
     [
@@ -249,7 +250,7 @@ async def test_commands_about_a_record_keep_the_topics_of_release_0_10():
         assert horn == ["horn/way-points-zelt ON", "horn/way-points-zelt OFF"]
 
 
-@pytest.mark.long_cases(keep_every=5)
+@pytest.mark.long_cases
 @pytest.mark.parametrize("remover", "ac")
 @pytest.mark.parametrize(
     ("when", "condition"),

@@ -76,7 +76,7 @@ async def evening(fleet, *boards):
     fleet.skip_days(12 / 24)
 
 
-@pytest.mark.long_cases(keep_every=4)
+@pytest.mark.long
 @pytest.mark.parametrize("tags", ["mac", "signed", ""])
 @pytest.mark.parametrize("morning", ["alone", "in company", "with a restart"])
 def test_this_mornings_writes_beat_last_nights(morning, tags):
@@ -98,6 +98,7 @@ def test_this_mornings_writes_beat_last_nights(morning, tags):
     live(story, tags)
 
 
+@pytest.mark.long
 def test_last_nights_writes_lose_when_a_third_rover_brings_them():
     async def story(fleet, r1, r2, r3):
         await evening(fleet, r1, r3)
@@ -111,7 +112,7 @@ def test_last_nights_writes_lose_when_a_third_rover_brings_them():
     live(story)
 
 
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize("step", [1, -1])
 def test_two_rovers_that_start_apart_keep_the_order_of_their_writes(step):
     async def story(fleet, r1, r2, r3):
@@ -128,6 +129,7 @@ def test_two_rovers_that_start_apart_keep_the_order_of_their_writes(step):
     live(story)
 
 
+@pytest.mark.long
 def test_later_write_stays_after_a_power_cut_if_its_date_is_known_to_be_right():
     async def story(fleet, r1, r2, r3):
         await switch_off(r2)
@@ -144,7 +146,7 @@ def test_later_write_stays_after_a_power_cut_if_its_date_is_known_to_be_right():
     live(story)
 
 
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize("verb", ["plan/remove", "clear"])
 def test_this_mornings_removal_beats_last_nights_record(verb):
     async def story(fleet, r1, r2, r3):
@@ -159,7 +161,7 @@ def test_this_mornings_removal_beats_last_nights_record(verb):
     live(story)
 
 
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize("removes_last", [True, False])
 def test_this_mornings_report_or_removal_of_a_shared_obstacle_wins(removes_last):
     async def remove(fleet, board):
@@ -182,6 +184,7 @@ def test_this_mornings_report_or_removal_of_a_shared_obstacle_wins(removes_last)
     live(story)
 
 
+@pytest.mark.long
 def test_board_that_ran_on_without_flockmq_takes_the_fleets_time():
     async def story(fleet, base, rover, _):
         await switch_off(rover)
@@ -213,7 +216,7 @@ def assert_all_keep(fleet, *keys):
     assert {tuple(sorted(board.device.records("seen"))) for board in fleet.running} == {keys}
 
 
-@pytest.mark.long_cases(keep_every=3)
+@pytest.mark.long
 @pytest.mark.parametrize("tags", ["mac", "signed"])
 @pytest.mark.parametrize("is_own", [True, False])
 def test_rovers_that_were_off_keep_a_record_no_longer_than_the_fleet(is_own, tags):

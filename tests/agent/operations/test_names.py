@@ -69,7 +69,7 @@ async def test_lost_agent_gives_up_its_place():
         assert set((await merged(fleet, "a", "agents")).values()) == {"up"}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_empty_sets_give_up_their_places():
     async with swarm("a", "b") as fleet:
         for number in range(200):
@@ -82,7 +82,7 @@ async def test_empty_sets_give_up_their_places():
         assert await merged(fleet, "b", "set/order-1") == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_removed_obstacles_give_up_their_places_and_displace_no_present_one():
     async with swarm("a", "b") as fleet:
         device = fleet.device("a")

@@ -17,6 +17,7 @@ def shown(board):
     return [name for _, name in board.read(lambda device: device.world.snapshot().obstacles)]
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("tags", "has_skips"), [("", False), ("", True), ("signed", False)])
 @pytest.mark.parametrize("has_backup", [False, True], ids=["empty disk", "backup"])
 def test_reports_and_removals_outlast_a_lost_disk_and_then_a_blackout(

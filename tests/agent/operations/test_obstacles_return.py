@@ -55,6 +55,7 @@ async def restart(fleet, *names):
         await fleet.restart(name)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True], ids=["out of range", "switched off"])
 def test_returning_rover_shows_only_the_present_and_its_subscribers_get_every_event(restarts):
     async def trial():
@@ -106,6 +107,7 @@ def test_rover_that_restarts_beside_an_absent_companion_gets_their_old_picture_a
     run(trial())
 
 
+@pytest.mark.long
 def test_no_obstacle_returns_when_more_have_ended_than_a_world_remembers():
     async def trial():
         async with LocalFleet() as fleet:
@@ -124,6 +126,7 @@ def test_no_obstacle_returns_when_more_have_ended_than_a_world_remembers():
     run(trial())
 
 
+@pytest.mark.long
 def test_obstacles_and_removals_are_stored_however_often_others_move():
     sensed = {
         "kind": "rock", "state": "present", "approach": "", "distance_m": 0, "version": 1, "at_ms": 0,

@@ -132,7 +132,7 @@ async def test_unshared_obstacle_that_was_seen_after_its_removal_returns():
         assert await shown(fleet) == [[1], [1]]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", ["Person", "robot", "rover"])
 @pytest.mark.parametrize("shared", [False, True])
 async def test_only_its_reporter_withdraws_a_person_or_a_robot(kind, shared):
@@ -218,7 +218,7 @@ async def collect(fleet, count):
         await fleet.device("b").remove_obstacle(f"later-{number}")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_collected_obstacles_stay_removed_while_their_finder_is_off(restarts):
     async with swarm(*"abc", floor=ROVER) as fleet:

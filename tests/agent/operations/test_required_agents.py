@@ -66,7 +66,7 @@ async def shorten(robot):
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("command", [{}, {"watched": {"range_m": 3}}], ids=["", "watched"])
 @pytest.mark.parametrize("way", [report, report_raw, report_shared, shorten])
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 async def test_robot_is_no_faster_while_its_reporter_hangs(way, command):
     async with driving(**command) as (_, robot, motor):
         await way(robot)

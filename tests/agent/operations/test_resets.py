@@ -68,7 +68,7 @@ async def test_reset_outlives_the_disk_of_its_device():
         assert await totals(fleet, "abcd") == {11}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_counter_at_zero_gives_up_its_place():
     async with swarm("a") as fleet:
         device = fleet.device("a")

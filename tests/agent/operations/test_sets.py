@@ -65,6 +65,7 @@ async def test_operations_of_one_turn_apply_in_their_order_and_survive_a_kill():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_lost_disk_undoes_neither_additions_nor_removals(tmp_path, is_restored):
     async with swarm("a", "b") as fleet:
@@ -96,7 +97,7 @@ async def test_raw_replica_of_a_program_merges_with_operations_and_may_be_replac
         assert await everywhere(fleet) == ["dig"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_set_that_two_sides_have_overfilled_refuses_additions_but_no_removal():
     async with swarm("a", "b") as fleet:
         fleet.cut("b")

@@ -17,7 +17,7 @@ def few_counters(monkeypatch):
     monkeypatch.setattr(counters, "CONTRIBUTIONS_MAX", 25)
 
 
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize(
     "steps",
     [
@@ -59,6 +59,7 @@ async def test_counter_at_zero_gives_up_its_place_whoever_has_written_it(steps, 
         assert await merged(fleet, "a", "count/Order 0") == 7
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("verb", "device"), [("set", "b"), ("add", "b"), ("set", "c")])
 async def test_giving_up_a_counter_loses_nothing_from_beyond_a_partition(verb, device):
     async with swarm(*"abc") as fleet:
@@ -76,7 +77,7 @@ async def test_giving_up_a_counter_loses_nothing_from_beyond_a_partition(verb, d
         assert [await merged(fleet, each, "count/stock") for each in "abc"] == [30] * 3
 
 
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("other", "verb", "amount", "total"),
     [("a", "add", -1, -1), ("b", "add", -1, -1), ("b", "set", 30, 29)],
@@ -99,7 +100,7 @@ async def test_counter_that_is_zero_only_within_a_partition_is_not_reset(
         assert [await merged(fleet, each, "count/stock") for each in "abc"] == [total] * 3
 
 
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize("remover", "ab")
 async def test_finished_sets_give_up_their_places_at_once(remover):
     async with swarm("a", "b") as fleet:

@@ -93,7 +93,7 @@ async def return_after_churn(fleet, expiries, writer, witness, neighbour, spare)
     await fleet.wait(40)
 
 
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("neighbour", "spare", "expiries"),
     [(PRESENT, PRESENT, 60), (PRESENT, LAST, 60), (LAST, LAST, 60)],
@@ -108,6 +108,7 @@ def test_spare_brings_back_nothing_that_has_ended(run_boards, neighbour, spare, 
     run_boards(story, PRESENT, PRESENT, neighbour, spare)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("other", [PRESENT, LAST])
 def test_expired_record_beats_an_older_one_that_its_writer_has_never_seen(run_boards, other):
     async def story(fleet, writer, isolated):
@@ -123,6 +124,7 @@ def test_expired_record_beats_an_older_one_that_its_writer_has_never_seen(run_bo
     run_boards(story, PRESENT, other)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("before", "ends", "after"),
     [

@@ -40,6 +40,7 @@ async def boot(fleet, board, error_s):
     await fleet.wait(5)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tags", ["", "signed"])
 @pytest.mark.parametrize("error_s", [-1, 600], ids=["no real-time clock", "ahead"])
 def test_synchronised_clock_measures_the_power_cut(error_s, tags):
@@ -65,6 +66,7 @@ def test_synchronised_clock_measures_the_power_cut(error_s, tags):
     run_fleet(story, 1, [release(PRESENT)], tags=tags)
 
 
+@pytest.mark.long
 def test_clock_that_boots_weeks_ahead_deletes_no_record_of_its_neighbour():
     async def story(fleet):
         writer, cut = await cut_power(fleet, lasting=5 * DAY_S)
@@ -78,6 +80,7 @@ def test_clock_that_boots_weeks_ahead_deletes_no_record_of_its_neighbour():
     run_fleet(story, 1, [release(PRESENT)], tags="")
 
 
+@pytest.mark.long
 def test_tombstone_is_compacted_although_the_clock_is_never_synchronised():
     async def story(fleet):
         boards = _, cut = await cut_power(fleet, brief=50)

@@ -218,6 +218,7 @@ async def test_device_waits_for_earlier_neighbours_although_mdns_finds_nobody(co
         assert await wait_of_a_reset_s(robot) == pytest.approx(CATCH_UP_S, abs=0.2)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("has_worked", [False, True])
 @pytest.mark.parametrize("operation", NEW_SHIFT)
 async def test_new_board_reports_a_partition_if_it_has_missed_writes(operation, has_worked):
@@ -335,6 +336,7 @@ async def test_power_cut_repeats_no_operation_whose_effect_was_sent(tmp_path, mo
         assert await merged(fleet, "store", "count/deliveries") == 105
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("operations", "topic_filter", "expected"),
     [
@@ -397,6 +399,7 @@ async def test_stop_before_the_start_keeps_stored_operations():
         assert await left_at_the_store(fleet) == (0, [], [], [])
 
 
+@pytest.mark.long
 async def test_acknowledged_operation_outlasts_a_full_mesh(monkeypatch):
     async with robot_that_has_just_started() as fleet:
         await acknowledged(fleet, NEW_SHIFT)
@@ -407,6 +410,7 @@ async def test_acknowledged_operation_outlasts_a_full_mesh(monkeypatch):
         assert await left_at_the_store(fleet) == (0, [], [], [])
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("sender", ["waiting program", "impatient program", "client"])
 async def test_late_refusal_is_a_problem_only_if_its_sender_cannot_be_told(monkeypatch, sender):
     monkeypatch.setattr(FleetCounters, "set", Mock(side_effect=OperationRefused("no room", "wait")))
@@ -439,6 +443,7 @@ async def test_stop_applies_all_operations_and_the_next_start_reports_the_partit
         assert not notes(fleet)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("timeout_s", [1, 5])
 @pytest.mark.parametrize("waits_in", ["method", "subscription"])
 async def test_agent_is_lost_only_if_it_stays_silent_after_its_wait(waits_in, timeout_s):

@@ -403,6 +403,7 @@ def test_flapping_link_does_not_delay_giving_up_a_gap_forever():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("seed", range(3))
 def test_backlog_passes_relays_that_were_asked_before_they_had_it(seed):
     network = Network("abcd", [("a", "b"), ("b", "c"), ("c", "d")], seed)

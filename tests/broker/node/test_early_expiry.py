@@ -186,6 +186,7 @@ async def test_messages_that_are_dropped_while_the_session_moves_are_reported(tm
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @WAITING
 @pytest.mark.parametrize("ahead_s", [HOUR_S, 30], ids=["set back too little", "due anyway"])
 async def test_messages_expired_by_the_corrected_clock_are_not_a_loss(tmp_path, place, ahead_s):

@@ -66,7 +66,7 @@ async def assert_done_once(shop, *workers):
     assert (shop.held(), shop.dropped()) == (0, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("qos", [1, 2])
 async def test_jobs_reach_the_members_that_may_read_them_among_several_devices(shop, qos):
     await shop.boot("abcd")
@@ -79,7 +79,7 @@ async def test_jobs_reach_the_members_that_may_read_them_among_several_devices(s
 
 
 @pytest.mark.slow
-@pytest.mark.long_cases(keep_every=5)
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("left_at", "returns_to"), ["aa", "ad", "ba", "bb", "bc", "bd"])
 async def test_jobs_wait_for_an_absent_member_that_may_read_them(shop, left_at, returns_to):
     await shop.boot("abcd")
@@ -93,6 +93,7 @@ async def test_jobs_wait_for_an_absent_member_that_may_read_them(shop, left_at, 
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_jobs_for_an_absent_member_outlast_its_device(shop, restarts):
     await shop.boot("abc")
@@ -110,6 +111,7 @@ async def test_jobs_for_an_absent_member_outlast_its_device(shop, restarts):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("is_absent", [False, True])
 async def test_jobs_reach_a_member_on_the_other_side_of_a_split(shop, is_absent):
     await shop.boot("ab")
@@ -169,6 +171,7 @@ async def test_jobs_that_no_member_may_read_vanish_like_messages_without_subscri
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("rights", [{"red": BLUE}, {}], ids=["narrowed", "removed"])
 @pytest.mark.parametrize("is_alone", [False, True])
 async def test_waiting_jobs_are_counted_as_lost_with_the_last_right_to_them(shop, rights, is_alone):
@@ -186,7 +189,7 @@ async def test_waiting_jobs_are_counted_as_lost_with_the_last_right_to_them(shop
     assert (red.got, shop.held(), shop.dropped()) == ([], 0, len(JOBS))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_jobs_that_wait_for_one_absent_member_are_not_a_loss_for_another(shop):
     await shop.boot("abc")
     blue, red = await shop.worker("a", "blue"), await shop.worker("b", "red")
@@ -211,6 +214,7 @@ async def test_member_whose_rights_are_widened_gets_the_jobs_that_wait(shop):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("qos", [1, 2])
 @pytest.mark.parametrize("rights", [{"red": BLUE}, {}], ids=["narrowed", "removed"])
 async def test_backlog_of_a_member_that_loses_its_rights_goes_to_another(shop, rights, qos):
@@ -274,6 +278,7 @@ async def abandon_jobs(shop):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("device", "bc")
 async def test_member_that_joins_before_jobs_are_dropped_gets_them_and_no_loss_is_counted(
     shop, device
@@ -296,7 +301,7 @@ async def test_dropped_jobs_are_counted_although_a_device_has_joined_without_the
     assert (shop.held(), shop.dropped()) == (0, len(JOBS))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("down_s", [1, QUIET_S])
 async def test_jobs_are_released_if_their_keeper_returns_without_its_member(shop, down_s):
     await shop.boot("abc")
@@ -312,7 +317,7 @@ async def test_jobs_are_released_if_their_keeper_returns_without_its_member(shop
     assert (shop.held(), shop.dropped()) == (0, len(JOBS))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_jobs_still_wait_after_all_their_keepers_have_restarted(shop):
     await shop.boot("abc")
     red = await shop.worker("a", "red")
@@ -330,7 +335,7 @@ async def test_jobs_still_wait_after_all_their_keepers_have_restarted(shop):
     await assert_done_once(shop, red)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_claim_from_a_clock_that_is_ahead_ends_when_its_device_refuses_the_jobs(shop):
     await shop.boot("abc")
     shop.grant(red=RED, other=RED, blue=BLUE)

@@ -24,7 +24,7 @@ def numbers(listener, *, rebuild):
     return [int(payload) for payload in listener.payloads("t", rebuild=rebuild)]
 
 
-@pytest.mark.slow  # the demo also kills a device, and checks the same
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
 async def test_killing_publisher_and_relay_loses_nothing_acknowledged(tmp_path, seed):
     random = Random(seed)

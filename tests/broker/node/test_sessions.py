@@ -28,7 +28,7 @@ async def gone(node):
     await until(lambda: not node.statistics().broker.connections, "the client to go")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("qos", [1, 2])
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
 async def test_kills_lose_no_message_and_repeat_none_of_qos_2(tmp_path, qos, seed):
@@ -64,7 +64,7 @@ async def test_kills_lose_no_message_and_repeat_none_of_qos_2(tmp_path, qos, see
             await one.disconnect()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_device_killed_inside_its_turns_sends_each_message_of_qos_2_once(tmp_path):
     other = await start("b", tmp_path)
     here, device, pub = Listener(other), Child("a", tmp_path / "a"), Faithful("pub")
@@ -208,8 +208,8 @@ async def test_full_disk_ends_no_connection_and_repeats_no_message_of_qos_2(tmp_
         await pub.disconnect()
 
 
+@pytest.mark.long
 @needs_mosquitto
-@pytest.mark.slow
 async def test_connected_subscriber_gets_the_whole_backlog_after_a_partition(tmp_path):
     async with chain(tmp_path, "ab") as (a, b), mosquitto_sub(b, "-q", "1", "-t", "t") as out:
         a.fault_switch.silence(["b"])

@@ -16,6 +16,7 @@ def test_client_status_is_correct_and_each_will_arrives_once_across_partitions(t
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("seed", range(200))
 def test_partition_invariants_hold_for_many_seeds(tmp_path, seed):
     assert run_story(seed, tmp_path) == []

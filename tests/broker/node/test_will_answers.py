@@ -143,6 +143,7 @@ async def test_will_after_a_restart_is_not_taken_for_a_copy_of_an_earlier_one(fl
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("down_s", [5, 60])
 @pytest.mark.parametrize("edges", [["ab"], ["ab", "ac", "bc"]], ids=["two", "three"])
 async def test_device_that_returns_publishes_no_will_of_a_client_that_said_goodbye_elsewhere(

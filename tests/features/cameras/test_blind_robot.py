@@ -134,6 +134,7 @@ async def test_pilot_requires_its_camera_although_another_input_runs_it(workbenc
         await until(lambda: not (stop_reason(pi) or findings(pi)), "a version without pictures")
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("place", ["", "height_m = 0.3\ntilt_deg = 0\nview_deg = 45\n"])
 async def test_requires_honours_a_detectors_camera(workbench, lens, place):
     tables = f'{MODEL}inputs.value = "sensor/pi/s/x"\nrequires = ["{{device}}/front"]\n'

@@ -100,6 +100,7 @@ async def first_scores(device, is_wanted):
     return result["outputs"]["scores"][0]
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("name", SOURCES)
 async def test_classifier_gets_an_object_from_the_whole_frame(workbench, sources, name):
     tables = (
@@ -112,6 +113,7 @@ async def test_classifier_gets_an_object_from_the_whole_frame(workbench, sources
     assert scores == pytest.approx([MEAN, SPREAD], abs=10)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("name", [*SOURCES, "picamera without OpenCV"])
 async def test_teacher_gets_its_picture_from_the_whole_frame(workbench, sources, name, monkeypatch):
     monkeypatch.setattr(scaling, "_has_opencv", lambda: name in SOURCES)

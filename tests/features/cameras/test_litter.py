@@ -112,7 +112,7 @@ async def rover_among(*pieces, **keys):
         yield rover
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("height_m", "x_m", "keys"),
     [
@@ -154,6 +154,7 @@ async def test_neighbours_of_different_heights_are_collected_one_by_one():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("label", ["can", "cup"])
 async def test_target_stays_where_it_is_too_small_to_detect_and_goes_when_seen_missing(label):
     async with rover_among(Piece("can", 0.6, 0), label=label) as rover:
@@ -166,7 +167,7 @@ async def test_target_stays_where_it_is_too_small_to_detect_and_goes_when_seen_m
         assert not rover.targets()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_camera_searches_only_the_ground_on_which_it_would_find_a_can():
     yard = Yard([], pose=(0.25, 1.25, 0))
     tables = config("r1", size_m=3)

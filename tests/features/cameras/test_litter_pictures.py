@@ -94,6 +94,7 @@ class Rover:
 """
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("runs_on", ["CPU", "Edge TPU"])
 async def test_rover_collects_what_its_own_camera_finds(
     tmp_path, call, request, monkeypatch, runs_on

@@ -119,6 +119,7 @@ async def test_status_says_why_the_compiled_file_of_a_published_detector_is_refu
         )
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("is_detector_first", [True, False])
 async def test_published_detector_gets_the_edge_tpu_whichever_comes_first(
     workbench, tpu, is_detector_first

@@ -91,6 +91,7 @@ async def problem(pi, what):
     return found()[0]
 
 
+@pytest.mark.long
 async def test_device_with_only_a_camera_gets_versions_and_rolls_back(workbench):
     first, second = ssd(workbench), yolo(workbench)
     async with workbench.device(camera("unsigned = true") + camera(name="rear")) as pi:
@@ -155,6 +156,7 @@ BROKEN = {
 }
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("keys", "make", "reason"), BROKEN.values(), ids=BROKEN)
 async def test_unusable_version_fails_and_the_old_one_goes_on(workbench, keys, make, reason):
     first, second = ssd(workbench), make(workbench)
@@ -241,6 +243,7 @@ def test_camera_notes_the_keys_that_a_version_does_not_use(keys, own_keys, overr
     assert model.overruled_keys == overruled
 
 
+@pytest.mark.long
 async def test_version_that_fails_on_its_canary_costs_no_frame_and_reaches_nobody_else(workbench):
     first, second = ssd(workbench), yolo(workbench)
 

@@ -64,6 +64,7 @@ def test_zone_that_ends_with_the_picture_has_people_whose_feet_are_cut_off():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("missing", ["frame", "detection"])
 def test_hundred_crossings_with_every_tenth_frame_missing_are_hundred(missing):
     """They walk at up to 1.2 metres a second, and are visible for 0.7 m behind the line."""

@@ -58,7 +58,7 @@ def make(device, options):
     return camera()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_neighbour_detects_and_its_failure_is_no_empty_street(tmp_path):
     sensor = SensorConfig(factory="tests.features.cameras.test_shared_detector:make", options={})
     tables = {

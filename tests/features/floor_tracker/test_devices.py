@@ -49,7 +49,7 @@ def record(device, prefix):
     return heard
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_six_pallets_and_a_person_seen_by_three_robots_are_seven_objects_two_hops_away():
     start_s = time.monotonic()
 
@@ -162,6 +162,7 @@ async def test_observer_whose_scans_are_all_refused_is_a_problem_until_one_is_go
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("sightings", [(), (Sighting("p", "person", "", 1.0, 1.0, 1.0),)])
 async def test_sensor_that_hangs_is_a_problem_and_its_zone_has_no_count(sightings):
     eyes = Eyes(lambda: {"sightings": sightings})
@@ -185,7 +186,7 @@ async def test_scan_topics_beyond_the_limit_are_a_problem():
         await until(lambda: "publish under fewer names" in problems(device))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_frame_that_nobody_else_uses_is_pointed_out():
     async with LocalFleet() as fleet:
         for name, frame in (("a", "hall"), ("b", "Hall")):

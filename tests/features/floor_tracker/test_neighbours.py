@@ -163,7 +163,7 @@ async def test_velocity_that_contradicts_the_positions_is_a_problem():
         ]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("has_ids", [False, True])
 async def test_robots_in_a_throng_that_all_see_each_other_have_one_row_each(has_ids):
     names = "abcde"
@@ -208,7 +208,7 @@ async def face_each_other(fleet, kind, seen_by_a, seen_by_b):
     return [x for (x,) in rows(fleet, "a", kind, "x").values()]
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("kind", "seen_by_a", "seen_by_b", "expected"),
     [

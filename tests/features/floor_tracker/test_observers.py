@@ -254,6 +254,7 @@ def circler(x, y, phase):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("seed", range(12))
 async def test_invariants_hold_under_delay_loss_partitions_deaths_and_wrong_clocks(seed):
     simulation = Simulation(seed, delay_s=(0.005, 0.15), loss=0.1, noise_m=0.04)

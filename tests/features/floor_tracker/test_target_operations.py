@@ -36,6 +36,7 @@ async def test_removal_takes_a_target_off_every_map():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("is_cut_off", [False, True], ids=["connected", "cut off"])
 async def test_late_frames_of_any_rover_do_not_restore_a_target(is_cut_off):
     async with LocalFleet() as fleet:
@@ -87,6 +88,7 @@ async def test_piece_that_still_lies_there_is_found_again():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
 async def test_rover_that_returns_from_a_split_brings_back_only_what_was_not_removed(restarts):
     async with LocalFleet() as fleet:

@@ -27,6 +27,7 @@ async def test_single_detections_are_obstacles_but_never_targets():
         assert not yard.obstacles("r1")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("is_split", [False, True], ids=["connected", "split"])
 async def test_pair_is_two_targets_with_the_same_ids_on_rovers_whose_poses_disagree(seed, is_split):
@@ -67,6 +68,7 @@ async def test_both_ids_of_a_split_claim_and_remove_the_one_target():
         assert not yard.obstacles("r1") and not yard.obstacles("r2")
 
 
+@pytest.mark.long
 async def test_rover_steers_by_its_own_sighting_even_once_the_target_is_below_its_view():
     async with LocalFleet() as fleet:
         yard = Yard(fleet, (2, 0))
@@ -83,6 +85,7 @@ async def test_rover_steers_by_its_own_sighting_even_once_the_target_is_below_it
         assert math.dist(yard.targets("r2")[target], (0.25, 0)) < 0.08
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("ahead_m", "view_deg"), [(0.3, 70), (0.3, 25), (2, 25), (2, 360)])
 async def test_target_stays_through_misses_and_goes_when_its_place_is_empty(ahead_m, view_deg):
     async with LocalFleet() as fleet:
@@ -108,6 +111,7 @@ async def test_rover_that_never_saw_a_target_clears_its_place_from_close_by():
         assert not yard.targets("r1")
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("occluder", ["robot", "rock"])
 async def test_target_stays_while_something_stands_in_front_of_it(occluder):
     async with LocalFleet() as fleet:
@@ -126,6 +130,7 @@ async def test_target_stays_while_something_stands_in_front_of_it(occluder):
         assert not yard.targets("r1")
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("wall_m", [2.1, 1.85], ids=["at a wall", "in a wall"])
 async def test_empty_place_by_a_wall_is_cleared(wall_m):
     async with LocalFleet() as fleet:

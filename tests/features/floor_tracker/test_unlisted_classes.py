@@ -28,7 +28,7 @@ async def scan(robot, seconds, *kinds):
 
 
 @pytest.mark.virtual_time
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("kind", "has_radar"), [("0", False), ("pedestrian", False), ("pedestrian", True)]
 )

@@ -55,7 +55,7 @@ def test_minutes_are_found_again_after_their_hour_and_a_restart(tmp_path):
     file.close()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_value_takes_less_than_48_bytes_a_minute(tmp_path):
     """Even if nothing can be compressed."""
     chance, values, hours = random.Random(1), 50, 24
@@ -67,7 +67,7 @@ def test_a_value_takes_less_than_48_bytes_a_minute(tmp_path):
     assert size(tmp_path) / (values * hours * HOUR) < 48
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_the_oldest_hours_go_if_the_file_is_full_or_mb_was_lowered(tmp_path):
     chance, largest = random.Random(1), 0
     file = opened(tmp_path, hours=10_000, mb=2)

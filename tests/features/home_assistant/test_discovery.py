@@ -181,7 +181,7 @@ class Boards:
         raise OSError("it is unplugged")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.virtual_time
 async def test_value_of_a_silent_board_or_sensor_is_unavailable(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq.features.home_assistant.part.INTERVAL_S", 5.0)
@@ -397,7 +397,7 @@ async def test_results_of_the_model_become_entities(tmp_path):
         assert not any("series" in key for key in shown.entities())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_killed_device_is_unavailable(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.LOST_FROM_S", 0)
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.HEARTBEAT_S", 0.1)

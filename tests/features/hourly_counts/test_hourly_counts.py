@@ -179,7 +179,7 @@ def test_clock_that_is_not_set_counts_nothing(tmp_path):
     assert here.report().problem == ""
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_no_hour_has_two_values_and_no_sighting_counts_twice(tmp_path, quiet):
     """A clock that jumps, crashes at any step, and a disk that is full at times."""
     random, here, seen = Random(2), Here(tmp_path), 0

@@ -9,7 +9,7 @@ from tests.features.hourly_counts.kills import sent_values
 from tests.support.paths import ROOT
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("kills", [10, pytest.param(100, marks=pytest.mark.long)])
 def test_no_hour_has_two_values(tmp_path, kills):
     command = [

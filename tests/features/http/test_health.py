@@ -119,7 +119,7 @@ async def test_device_with_a_full_disk_is_unhealthy(tmp_path, monkeypatch):
         assert (await ask(device._parts.require(HttpPart), "/healthz")).status == 200
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_aiohttp_is_not_loaded_without_http():
     program = "import sys, flockmq.device; sys.exit('aiohttp' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
@@ -154,7 +154,7 @@ def test_parts_that_wait_for_the_server_have_only_routes():
             } == {"routes"}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_device_imports_no_http_server_before_its_first_client(tmp_path):
     tables = {"device": "a", "state": str(tmp_path), "broker": {"port": 0}, "http": {"port": 0}}
     program = f"""

@@ -165,7 +165,7 @@ def test_dashboard_and_alerts_use_only_metrics_that_exist(families):
         assert used <= known
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.skipif(
     shutil.which("promtool") is None, reason="no Prometheus: apt install prometheus"
 )

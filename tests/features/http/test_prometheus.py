@@ -84,7 +84,7 @@ def prometheus(directory, identity, port):
         process.wait()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_prometheus_reads_a_device_and_answers_the_dashboard(tmp_path):
     fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
     viewer = fleet.join("prometheus", Role.VIEWER)

@@ -267,7 +267,7 @@ async def test_programs_need_a_password_where_mqtt_and_http_need_one(tmp_path, q
     await node.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_grpc_does_not_log_each_process_that_a_device_starts(tmp_path):
     tables = "[share]\nmodels = ['m']\nunsigned = true\n[http]\nport = 0\ngrpc_port = 0\n"
     with running("run", "--config", device_toml(tmp_path, tables)) as process:

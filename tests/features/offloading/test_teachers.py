@@ -50,6 +50,7 @@ def requests_at(gateway):
     return seen
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     "lacks_opencv", [None, question, served_model], ids=["", "camera", "gateway"]
 )
@@ -72,6 +73,7 @@ async def test_teacher_gets_the_picture_and_names_the_classes_by_its_own_package
         assert not camera.problems
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("sends_jpeg", [True, False])
 @pytest.mark.parametrize(("own", "other"), [("rgb", "bgr"), ("bgr", "rgb"), ("bgr", "bgr")])
 async def test_teacher_of_the_same_size_gets_its_own_channel_order(
@@ -123,6 +125,7 @@ async def test_experts_keep_classes_of_their_own(workbench):
         assert not camera.problems
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("labels", "options", "cause"),
     [
@@ -193,6 +196,7 @@ async def test_class_that_a_rule_reads_and_no_expert_has_is_a_problem(workbench)
         assert "rule s" not in camera.problems
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("of_student", "of_teacher", "note"),
     [

@@ -18,6 +18,7 @@ def nothing(_):
     return asyncio.sleep(0)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("when", "condition", "begin", "end"),
     [
@@ -121,6 +122,7 @@ def battery(percent):
     return program
 
 
+@pytest.mark.long
 async def test_peer_that_goes_off_leaves_a_minimum_and_own_readings_act_on_each_device():
     lowest = lamp("min(sensor/+/Battery_1/percent)", below=20)
     own = lamp("sensor/{device}/Battery_1/percent", "lamp/{device}", below=60)
@@ -142,7 +144,7 @@ async def test_peer_that_goes_off_leaves_a_minimum_and_own_readings_act_on_each_
         assert [each == b"ON" for each in lamps] == [False, True, True]
 
 
-@pytest.mark.long_cases(keep_every=5)
+@pytest.mark.long_cases
 @pytest.mark.parametrize("when", ["count/stock", "set/stock/size", "count(table/stock/+)"])
 @pytest.mark.parametrize("is_written", [False, True])
 async def test_new_board_takes_nothing_for_unwritten_before_it_has_caught_up(

@@ -136,7 +136,7 @@ async def kill_again_and_again(folder, kills, fans, webhook):
     return fans
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("kills", [3, pytest.param(10, marks=pytest.mark.long)])
 async def test_each_message_is_sent_exactly_once_while_the_acting_device_is_killed(tmp_path, kills):
     fans = await story(tmp_path, kills)

@@ -63,7 +63,7 @@ async def site(request):
         yield made
 
 
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("site", "condition"),
     [("gateway", HIGH), ("gateway", SILENT), ("cellar", HIGH)],
@@ -114,6 +114,7 @@ async def test_restored_reading_is_not_silent_for_the_time_that_the_rule_was_off
     assert site.fan == ["ON"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("site", ["cellar"], indirect=True)
 async def test_restored_reading_does_not_end_the_silence_that_a_standby_has_reported(site):
     await site.add_rule(SILENT)
@@ -125,6 +126,7 @@ async def test_restored_reading_does_not_end_the_silence_that_a_standby_has_repo
     assert site.fan == ["ON"]
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("condition", "restarts"), [(HIGH, False), (HIGH, True), (SILENT, False)])
 async def test_deleted_reading_ends_its_alert(site, condition, restarts):
     await site.add_rule(condition)

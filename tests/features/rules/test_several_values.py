@@ -81,7 +81,7 @@ def test_alerts_about_passing_phones_do_not_pile_up(monkeypatch):
     assert ("gas", "pump", "air") not in alerts
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_more_alerts_than_the_world_has_room_for_are_published_once():
     fleet = RuleFleet("a", rules=[gas(pause_s=1)])
     for value, payload in ((20_000, "ON"), (20_000, None), (0, "OFF")):

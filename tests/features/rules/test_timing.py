@@ -83,6 +83,7 @@ async def test_silence_begins_and_ends_on_time(hall):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("values", [(1, 2), (1, 11)])
 async def test_flood_causes_few_evaluations_and_its_last_value_counts(hall, monkeypatch, values):
     await hall.start(GAS | {"for_s": 1})

@@ -53,7 +53,7 @@ def fleet(tmp_path, monkeypatch, call):
     return tmp_path
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @needs_mosquitto
 async def test_sites_meet_with_their_own_certificates(fleet, call, monkeypatch):
     port = free_ports(1)
@@ -95,6 +95,7 @@ async def test_sites_meet_with_their_own_certificates(fleet, call, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("client", [connect, listen])
 @pytest.mark.parametrize(
     ("holder", "host", "is_accepted"),
@@ -128,7 +129,7 @@ async def test_only_the_fleets_backbone_may_answer_under_any_name(
     assert bool(heard) == is_accepted
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @needs_mosquitto
 def test_one_command_brings_a_version_to_the_sites_that_it_names(fleet, call):
     """Each site gets the files from the backbone; the other one follows with the next command."""

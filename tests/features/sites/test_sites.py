@@ -44,6 +44,7 @@ async def first(client, wanted):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", BROKERS)
 async def test_client_gets_the_current_state_and_changes_of_another_site(tmp_path, kind):
     async with (

@@ -137,6 +137,7 @@ async def each_write(operators, monkeypatch, tell):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("kind", "own", "ahead_us"),
     [

@@ -26,8 +26,7 @@ BY_CONNECTIONS = [attack.name for attack in attacks.ATTACKS if not attack.device
 BY_DEVICES = [attack.name for attack in attacks.ATTACKS if attack.device]
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases(keep_every=3)
+@pytest.mark.long
 @pytest.mark.parametrize(
     "names",
     [
@@ -55,7 +54,7 @@ def test_benchmark_covers_every_attack_by_connections():
     assert names == set(CLIENT_ATTACKS)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     "attack",
     [

@@ -63,6 +63,7 @@ def record_robots(folder):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("make", [record_cameras, record_robots])
 async def test_two_walkers_are_followed_and_written(tmp_path, make):
     make(tmp_path)

@@ -5,7 +5,7 @@ import pytest
 from bench.benchmarks import heal
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_heal_loses_nothing():
     found = (await heal.run(quick=True)).json()
     assert found["problems"] == []

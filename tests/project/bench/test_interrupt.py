@@ -51,6 +51,7 @@ def test_process_whose_start_is_interrupted_is_awaited():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("moment", ["while measuring", "while ending"])
 async def test_interrupted_benchmark_kills_a_process_that_does_not_end(monkeypatch, moment):
     monkeypatch.setattr("bench.common.processes.STOP_S", 0.01)
@@ -74,7 +75,7 @@ async def test_interrupted_benchmark_kills_a_process_that_does_not_end(monkeypat
     assert not processes.path.exists()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_ends_all_processes_of_a_benchmark(tmp_path, number):
     benchmark = subprocess.Popen(

@@ -31,7 +31,7 @@ def test_a_person_exists_between_their_first_and_last_row():
     assert [each.place for each in people.at(2.5)] == [(1, 2)]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_a_robot_with_a_narrow_sensor_drives_among_recorded_paths(tmp_path):
     rows = [(1, frame, 600 - 4 * frame, 160) for frame in range(100)]
     write(tmp_path / "forum.csv.gz", "id frame x y", rows)

@@ -8,6 +8,7 @@ from bench.common.targets import TARGETS
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 async def test_every_rock_slows_the_neighbour_down():
     found = (await swarm.run(quick=True)).json()
     assert found["problems"] == []

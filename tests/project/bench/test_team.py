@@ -17,6 +17,7 @@ async def test_ideal_maps_collect_more_if_they_are_shared():
     assert found["perfect"]["bumps"] == 0
 
 
+@pytest.mark.long
 async def test_agent_on_whole_devices_goes_on_to_other_pieces():
     result = await team.run(quick=True, only=["flockmq-loss"], seconds=15)
     figures = result.systems["flockmq-loss"]

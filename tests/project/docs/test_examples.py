@@ -135,7 +135,7 @@ def unsigned(draft, counter):
     return write_envelope(encode_manifest(manifest_from_draft(draft, site="home", **made)))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_example_model_goes_through_the_life_of_a_version(tmp_path, monkeypatch):
     """Packed from a file, published from a desk, tuned, published as a delta with canaries, rolled back."""
     monkeypatch.chdir(tmp_path)

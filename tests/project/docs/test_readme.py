@@ -36,7 +36,7 @@ def test_every_command_is_tested():
     assert "flockmq demo swarm $(OPTIONS)" in (ROOT / "Makefile").read_text()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(shutil.which("mosquitto_sub") is None, reason="no mosquitto-clients")
 def test_subscription_and_agent_work_as_printed(tmp_path):

@@ -57,7 +57,7 @@ def test_sample_message_gives_what_the_page_shows(tmp_path):
     assert output_of(*shlex.split(command)[1:], cwd=tmp_path) == shown
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.virtual_time
 async def test_person_whom_frigate_a_radar_and_a_tag_see_is_one_object():
     async with LocalFleet() as fleet:
@@ -79,7 +79,7 @@ async def test_person_whom_frigate_a_radar_and_a_tag_see_is_one_object():
             await asyncio.sleep(0.2)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.virtual_time
 async def test_frigate_counts_a_standing_person_until_they_leave_or_its_camera_dies():
     place, fps = (5, 2), 5.0
@@ -164,6 +164,7 @@ async def test_twenty_tags_side_by_side_are_twenty_fresh_people():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(("name", "product", "speeds"), [(TAGS, tag, {1.0}), (RADAR, radar, {0.0})])
 async def test_quick_command_relies_on_tags_but_never_on_the_radar(name, product, speeds):
@@ -183,7 +184,7 @@ async def test_quick_command_relies_on_tags_but_never_on_the_radar(name, product
         assert set(values) == speeds
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.virtual_time
 async def test_tag_without_a_fix_holds_the_robot_until_it_is_found_elsewhere():
     command = {"topic": "speed", "input": {"nearest": ["person"]}, "curve": [[1.2, 0], [4, 1.5]]}

@@ -73,7 +73,7 @@ def test_inputs_accept_the_range_that_their_tables_declare(struct, valid, key):
             read_floor_table("input", valid | {key: bound * beyond})
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_pages_depend_on_no_terminal_environment_or_optional_package():
     absent = ["cv2", "onnx", "onnxruntime", "ai_edge_litert", "grpc", "jq", "picamera2"]
     program = (

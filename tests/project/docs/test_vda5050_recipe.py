@@ -49,8 +49,8 @@ async def vehicle_at(device):
         await process.communicate()
 
 
+@pytest.mark.long
 @needs_vehicle
-@pytest.mark.slow
 async def test_vehicle_has_a_pose_while_it_is_localised_on_this_floor_and_connected():
     async with LocalFleet() as fleet:
         agv = await fleet.add_device(tomllib.loads(recipe(VEHICLE)))
@@ -88,8 +88,8 @@ async def resume_and_order(device):
     await device.publish(f"{TOPIC}/order", json.dumps(HEADER | order))
 
 
+@pytest.mark.long
 @needs_vehicle
-@pytest.mark.slow
 async def test_vehicle_is_paused_for_a_person_until_a_camera_sees_the_way_free():
     settings = recipe(VEHICLE)
     ahead_m, works = [], asyncio.Event()
@@ -175,7 +175,7 @@ async def test_vehicle_that_sends_only_what_version_3_requires_is_paused_and_res
     assert (any(paused[:10]), any(paused[20:30]), all(paused[32:])) == (True, False, True)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("fault", ["kill", pytest.param("cut", marks=pytest.mark.long)])
 async def test_vehicle_behind_bridges_is_paused_when_its_device_is_lost(monkeypatch, fault):

@@ -73,7 +73,7 @@ def repeats_percent(counts):
     return {name.removeprefix(REPEATS): 100 * counts[name] / counts["received"] for name in repeats}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_few_seeds_have_no_violations():
     done = report("--sweep", 0, "--seeds", 3, "--seconds", 12, "--faults", WITHOUT_HISTORY)
     assert done["failed"] == []
@@ -114,7 +114,7 @@ def test_seed_gives_the_same_run_in_every_process():
     assert one == other
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_devices_of_the_last_release_serve_their_clients_across_an_upgrade():
     arguments = "--faults", "upgrade", "--clients", "p3,fixed", "--nodes", 3, "--seconds", 12
     done = report("--sweep", 0, "--seeds", 3, *arguments)
@@ -122,7 +122,7 @@ def test_devices_of_the_last_release_serve_their_clients_across_an_upgrade():
     assert done["counts"]["upgrade"] >= 3
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_failed_seed_shrinks_to_a_story_that_its_command_repeats():
     arguments = "--plant", "forgotten-acknowledgement", "--checks", "repeated", "--seconds", 12
     done = run(*arguments, "--nodes", 2, "--faults", "clock", "--clients", "p1,roamer1,mortal")
@@ -151,7 +151,7 @@ def test_every_check_has_a_known_bug():
     assert {bug for _, bug, _ in FOUND_BY} == set(PLANTS)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_unknown_name_is_answered_with_the_known_ones():
     done = run("--clients", "nobody")
     assert done.returncode == 2

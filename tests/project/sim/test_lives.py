@@ -84,7 +84,7 @@ def test_checker_finds_what_was_changed_behind_its_back():
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_order_that_no_device_has_any_longer_is_within_a_limit_only_once_it_is_reported():
     async def story(fleet):
         def limits():
@@ -133,7 +133,7 @@ def test_device_that_is_killed_soon_after_a_link_can_still_prove_its_neighbours_
     run_fleet(story, 1, [release(PRESENT)], tags="signed")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     "life",
     [
@@ -150,6 +150,7 @@ def test_lives_that_once_lost_writes_pass(life, monkeypatch):
     assert not simulate(Options(*life)).violations
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "day",
     [
@@ -178,7 +179,7 @@ async def write_on_an_empty_disk(fleet, step, board):
     fleet.heal(board)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.usefixtures("history")
 def test_last_release_shows_the_operations_of_agents_and_returns_a_lost_replica():
     async def story(fleet):
@@ -197,7 +198,7 @@ def test_last_release_shows_the_operations_of_agents_and_returns_a_lost_replica(
     run_fleet(story, 1, [release(PRESENT), release(LAST)], tags="mac")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.usefixtures("history")
 @pytest.mark.parametrize(
     "releases",
@@ -215,8 +216,7 @@ def test_pinned_lives_have_every_episode_and_every_field_day():
     assert kinds >= {*EPISODES, *FIELD_DAYS}
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_all_agree_after_a_life(seed):
     run("sim", "--lives", "--seed", seed, "--no-shrink")
@@ -265,7 +265,7 @@ async def start_boards(fleet, names):
     return boards
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("hazard", HAZARDS)
 def test_fleet_survives_a_hazard(hazard):
     result = simulate(Options(3, 3, f"retain,reading,{hazard}"))
@@ -273,7 +273,7 @@ def test_fleet_survives_a_hazard(hazard):
     assert not result.violations
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_difference_needs_an_alarm_that_names_its_topic():
     async def story(fleet):
         def unreported():
@@ -293,7 +293,7 @@ def test_difference_needs_an_alarm_that_names_its_topic():
     run_fleet(story, 1, [release(PRESENT)], tags="")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_readings_have_only_the_promised_time(monkeypatch):
     def compare_late(part, *arguments, compare=ReadingsPart._compare):
         if asyncio.get_running_loop().time() > 40:
@@ -322,7 +322,7 @@ def test_new_board_gets_the_message_of_a_device_that_has_booted_with_an_old_time
     run_fleet(story, 1, [release(PRESENT)], tags="mac")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_setting_that_has_lost_a_tie_applies_once_the_winner_is_revoked(monkeypatch):
     async def story(fleet):
         def speed(board):
@@ -351,7 +351,7 @@ def test_setting_that_has_lost_a_tie_applies_once_the_winner_is_revoked(monkeypa
     run_fleet(story, 1, [release(PRESENT)], tags="signed")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_alert_outlasts_the_removal_of_the_device_that_has_raised_it():
     async def story(fleet):
         fleet.has_rule = True
@@ -373,7 +373,7 @@ def test_alert_outlasts_the_removal_of_the_device_that_has_raised_it():
     run_fleet(story, 1, [release(PRESENT)], tags="signed")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("learns_from", ["neighbour", "time server"])
 def test_deletion_gets_its_true_date_after_weeks_without_the_time(learns_from):
     async def story(fleet):

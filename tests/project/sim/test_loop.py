@@ -66,8 +66,7 @@ def test_each_question_has_a_bug():
     assert set(FOUND_BY.values()) == set(QUESTIONS)
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases(keep_every=7)
+@pytest.mark.long
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_bug_is_found_and_its_story_told(name):
     """A bug's seed only shortens the search. What a seed draws changes with the simulator, so no seed is a regression

@@ -89,6 +89,7 @@ def test_every_planted_bug_replaces_something_that_exists():
     assert FOUND_BY.keys() == PLANTS.keys()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "bug",
     [

@@ -10,6 +10,7 @@ SEEDS = range(3)
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_rule_holds(name, seed):
@@ -19,6 +20,7 @@ def test_rule_holds(name, seed):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_scenario_fails_with_its_bug(name):
     scene = Scene(0)

@@ -25,7 +25,7 @@ def run_in_process(hash_seed):
     return result
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_seed_gives_the_same_run_in_every_process():
     assert run_in_process(1) == run_in_process(2)
 
@@ -39,12 +39,13 @@ def test_without_faults_everything_arrives():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("seed", [163, 198, 253, 404, 542, 5240, 20169, 30537, 32074, 40657])
 def test_seed_that_once_found_a_bug_stays_clean(seed):
     assert simulate(Options(seed)).violations == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_large_fleet_with_shared_turns_has_no_violations():
     result = simulate(Options(7, nodes=60, seconds=1, faults="none", degree=6))
     assert result.violations == []

@@ -28,6 +28,7 @@ first with which it happened when this was written."""
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "first",
     [0, *(pytest.param(n * SEEDS, marks=pytest.mark.long) for n in range(1, 10))],

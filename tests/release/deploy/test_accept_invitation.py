@@ -43,6 +43,7 @@ def test_board_joins_after_the_invitation_has_ended(invitation, tmp_path):
     assert (tmp_path / "identity/ca.pem").read_text() == (tmp_path / "ca/ca.pem").read_text()
 
 
+@pytest.mark.long
 def test_mistakes_are_named_and_leave_the_invitation_open(invitation, tmp_path):
     _, code, at = invitation
     saved = tmp_path / "saved"
@@ -67,6 +68,7 @@ def store(saved):
     )  # fmt: skip
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("invitation", ["operator"], indirect=True)
 def test_invitation_for_another_role_leaves_no_key_on_the_board(invitation, tmp_path):
     accept(*invitation[1:], saved := tmp_path / "saved")
@@ -77,6 +79,7 @@ def test_invitation_for_another_role_leaves_no_key_on_the_board(invitation, tmp_
     assert not (tmp_path / "identity").exists()
 
 
+@pytest.mark.long
 def test_invitation_of_an_interrupted_run_does_not_replace_a_later_identity(invitation, tmp_path):
     accept(*invitation[1:], saved := tmp_path / "saved")
     run_cli("fleet", "issue", "other", "--out", "identity", cwd=tmp_path)
@@ -86,6 +89,7 @@ def test_invitation_of_an_interrupted_run_does_not_replace_a_later_identity(invi
     assert not saved.exists()
 
 
+@pytest.mark.long
 def test_invitation_is_kept_until_it_can_be_stored(invitation, tmp_path):
     accept(*invitation[1:], saved := tmp_path / "saved")
     (tmp_path / "identity").touch()

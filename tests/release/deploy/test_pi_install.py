@@ -41,7 +41,7 @@ def failed(result):
     return result.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("shellcheck") is None, reason="needs shellcheck: apt install")
 def test_installer_passes_shellcheck():
     command = ["shellcheck", INSTALL, INSTALL.with_name("time-server")]
@@ -49,8 +49,7 @@ def test_installer_passes_shellcheck():
     assert found.stdout == ""
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize(("version", "is_updated"), [("0.3.9", True), ("0.3.23", False)])
 def test_old_picamera2_is_updated(machine, tmp_path, version, is_updated):
     package = "/usr/lib/python3/dist-packages/picamera2"
@@ -63,7 +62,7 @@ def test_old_picamera2_is_updated(machine, tmp_path, version, is_updated):
     assert ("needs picamera2 0.3.23" in told) == is_updated  # this apt-get changes nothing
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_upgrade_keeps_the_state_and_removal_leaves_nothing(machine, tmp_path):
     done(machine.shell("groupadd apex"))  # that of a PCIe Coral
     before = machine.files()
@@ -284,7 +283,7 @@ def installed_dependencies(machine):
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     "what", ["{wheel}[camera]", "{clone}[camera]", "flockmq[camera] @ git+file://{clone}"]
 )
@@ -298,7 +297,7 @@ def test_each_source_gets_its_own_pins(machine, tmp_path, what):
     assert installed_dependencies(machine) == ["needed-1", "optional-1"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_upgrade_replaces_untested_versions_unless_it_is_undone(machine, tmp_path):
     offer_dependencies(machine)
     told = done(machine.install(make_wheel(tmp_path, "1", requires=REQUIRES, pins=None)))
@@ -345,7 +344,7 @@ def test_pins_on_debian_12_accept_the_numpy_1_that_its_packages_need(tmp_path):
     assert refusing == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_compiled_module_of_the_previous_version_does_not_shadow_new_source(machine, tmp_path):
     """A single board may be upgraded from a release that compiled the broker."""
 

@@ -106,7 +106,7 @@ def made(tmp_path):
     return run
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_missing_identities_are_issued_and_others_kept(tmp_path, made):
     first = made()
     members = tmp_path / "members"
@@ -120,7 +120,7 @@ def test_missing_identities_are_issued_and_others_kept(tmp_path, made):
         assert found == ("city", name, "operator" if name == "operator" else "device")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_operator_certificate_is_renewed_only_when_due(tmp_path, made, call):
     """Operators have no grace period, and the authority's record has room for a limited number of certificates."""
     ca = ("--directory", tmp_path / "ca")
@@ -135,7 +135,7 @@ def test_operator_certificate_is_renewed_only_when_due(tmp_path, made, call):
     assert made()["operator"] == second
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_revoked_operator_does_not_stop_the_script(tmp_path, made, call):
     first = made()
     assert call("fleet", "revoke", "operator", "--directory", tmp_path / "ca").code == 0

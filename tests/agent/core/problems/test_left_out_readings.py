@@ -25,6 +25,7 @@ def warnings(device):
     return [f"{each['why']}; {each['do']}" for each in found]
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("age_ms", [10_000, 20_000])
 async def test_slow_meter_is_named_without_a_break_until_the_limit_is_raised(age_ms):
     async with LocalFleet() as fleet:
@@ -42,6 +43,7 @@ async def test_slow_meter_is_named_without_a_break_until_the_limit_is_raised(age
             assert named == ([True] if age_ms < 16_000 else [])
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("end", ["deleted", "lost", "fresh"])
 async def test_warning_ends(end):
     async with LocalFleet() as fleet:

@@ -45,6 +45,7 @@ def kinds_of_problems(fleet):
     return {problem["kind"] for problem in problems(fleet, "a")}
 
 
+@pytest.mark.long
 async def test_lost_agent_is_one_problem_on_every_device_also_after_a_restart():
     async with orchard("a", "b") as fleet:
         for _ in range(2):
@@ -69,6 +70,7 @@ async def test_lost_agent_explains_missing_results_unless_the_settings_are_wrong
     assert [finding.kind for finding in LostAgentFolding().fold(findings, worker, 10)] == kinds
 
 
+@pytest.mark.long
 async def test_problem_from_before_the_loss_stays():
     async with orchard("a") as fleet:
         await work(fleet, "a", readings={"tank": READINGS["tank"]})

@@ -22,7 +22,7 @@ def problems(device):
     return [(each["device"], each["kind"]) for each in device.report()["problems"]]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("table", "keys"),
     [
@@ -51,7 +51,7 @@ async def test_silence_of_a_broker_counts_towards_the_tolerated_outage(
     assert ALONE_S <= delay_s <= ALONE_S + mqtt_client.PING_S + STATUS_S
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_new_problem_reaches_other_devices_with_the_next_check(monkeypatch):
     full = set()
     monkeypatch.setattr(

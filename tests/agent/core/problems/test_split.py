@@ -21,7 +21,7 @@ def problems(fleet, name):
     return fleet.device(name).report()["problems"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_both_sides_call_a_split_a_split_until_it_heals():
     async with LocalFleet() as fleet:
         await add_devices(fleet)

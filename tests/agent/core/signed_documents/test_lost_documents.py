@@ -79,7 +79,7 @@ async def outcome(fleet):
     return first
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_later_setting_wins_and_builds_on_the_one_that_its_device_has_missed():
     async def story(fleet, near, away):
         for speed in 2, 3:
@@ -91,7 +91,7 @@ def test_later_setting_wins_and_builds_on_the_one_that_its_device_has_missed():
     run_apart(story)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_loss_is_named_across_restarts_until_the_next_publication():
     async def story(fleet, near, away):
         await fleet.office.change_setting("fitter", away, "speed", 9)
@@ -109,7 +109,7 @@ def test_loss_is_named_across_restarts_until_the_next_publication():
     run_apart(story)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_rover_that_has_only_missed_changes_reports_no_loss():
     async def story(fleet, near, _):
         for speed in 2, 3, 4:
@@ -119,7 +119,7 @@ def test_rover_that_has_only_missed_changes_reports_no_loss():
     run_apart(story)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_folder_that_cannot_be_written_still_publishes_and_the_loss_is_named():
     async def story(fleet, near, away):
         folder = fleet.folder / "authority" / "desk" / SETTINGS_FOLDER

@@ -75,7 +75,7 @@ async def has(device, name, value):
     await until(lambda: device.setting(name) == value, f"{name} = {value}")
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("folder", "rotations", "before", "after"),
     [
@@ -140,7 +140,7 @@ async def test_folder_supplies_the_stop_that_the_connected_device_has_missed(fle
         await has(b, STOP, value=True)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_refused_stop_is_a_problem_in_the_fleet_until_it_is_set_again(fleet):
     """The second laptop publishes beyond a partition, so it cannot know of the stop."""
     async with running(fleet, "a") as a:
@@ -156,6 +156,7 @@ async def test_refused_stop_is_a_problem_in_the_fleet_until_it_is_set_again(flee
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("counter_step", [0, 1])
 async def test_backdated_go_of_a_replaced_key_is_refused_and_not_signed_again(fleet, counter_step):
     async with running(fleet, "a") as a:

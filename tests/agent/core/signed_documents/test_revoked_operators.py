@@ -53,6 +53,7 @@ def signed(fleet, who, topic, counter, value=1):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("topic", [MODEL, SPEED])
 def test_next_counter_follows_the_others_although_a_thief_used_the_highest_ones(fleet, topic):
     """There are so many that they fill the history of a device."""
@@ -170,7 +171,7 @@ async def test_saved_hall_stays_unconfirmed_until_a_successor_is_signed(fleet):
         await until(lambda: state(a) == (4, True), "the confirmation")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_new_and_returning_boards_treat_a_revoked_operators_hall_as_the_old_ones_do(fleet):
     topic = SPEED.replace("speed", "flockmq-hall-map")
 
@@ -268,6 +269,7 @@ def test_large_past_values_do_not_displace_small_ones():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("topic", "tags"), [(MODEL, "mac"), (SPEED, "signed")])
 async def test_operators_document_outlasts_the_device_at_which_it_was_published(fleet, topic, tags):
     document = signed(fleet, "anna", topic, 1)

@@ -19,6 +19,7 @@ def reasons(device):
     return {each["why"] for each in device.report()["problems"] if each["kind"] == "agreement"}
 
 
+@pytest.mark.long
 async def test_missing_zones_are_named_until_they_are_back():
     async with LocalFleet() as fleet:
         a = await fleet.add_device({"device": "a"})
@@ -46,6 +47,7 @@ async def test_retained_value_that_a_neighbour_does_not_take_is_named(monkeypatc
         assert reasons(a) == reasons(b) == {"they differ on orders/7"}
 
 
+@pytest.mark.long
 async def test_devices_with_other_settings_in_force_do_not_agree():
     async with LocalFleet() as fleet:
         a, b = [await fleet.add_device({"device": name}) for name in "ab"]

@@ -118,7 +118,7 @@ def test_distant_zone_is_never_taken_for_empty(in_hall):
     in_hall(script)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_driving_robot_has_the_ground_before_it_is_in_reach_and_drops_the_ground_behind(in_hall):
     async def script(hall):
         hall.x_m = 65
@@ -131,6 +131,7 @@ def test_driving_robot_has_the_ground_before_it_is_in_reach_and_drops_the_ground
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("who", ["robot", "far"])
 def test_jump_of_either_side_is_followed_at_once(in_hall, who):
     async def script(hall):
@@ -152,7 +153,7 @@ def test_nearest_without_a_range_gets_each_report_of_the_nearest_object_however_
     in_hall(script)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_first_object_of_an_empty_hall_is_the_nearest_at_once(in_hall):
     async def script(hall):
         hall.tracks = {"near": (), "far": ()}
@@ -177,7 +178,7 @@ def test_query_nearest_follows_a_distant_person_beside_a_near_pallet(in_hall):
     in_hall(script)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_curve_on_sampled_ground_reaches_its_controller_and_its_vehicle_elsewhere(in_hall):
     async def script(hall):
         far = hall.fleet.device("far")
@@ -201,7 +202,7 @@ def test_curve_on_sampled_ground_reaches_its_controller_and_its_vehicle_elsewher
     in_hall(script, command=curve_settings(pause=pause, fallback=0, watched=False)["command"])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_rule_about_watched_hears_of_a_short_gap_beside_a_rule_about_other_ground(in_hall):
     async def script(hall):
         async with controller(hall.robot, "flock/v1/home/alert/#") as alerts:
@@ -220,7 +221,7 @@ def test_rule_about_watched_hears_of_a_short_gap_beside_a_rule_about_other_groun
     in_hall(script, rule=rules)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("tables", [{}, {"command": curve_settings(watched=False)["command"]}])
 def test_open_page_gets_every_report_unless_it_is_a_robots(in_hall, tables):
     async def script(hall):
@@ -266,6 +267,7 @@ def test_new_controller_gets_no_sample_that_a_stop_has_replaced(in_hall):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("is_cut", [False, True])
 def test_new_controller_gets_each_command_and_a_fallback_only_if_none_comes(in_hall, is_cut):
     async def script(hall):
@@ -298,7 +300,7 @@ def test_new_controller_gets_each_command_and_a_fallback_only_if_none_comes(in_h
     ],
 )
 @pytest.mark.slow
-@pytest.mark.long_cases(keep_every=3)
+@pytest.mark.long_cases
 def test_subscription_is_a_reader_also_while_its_client_is_away(in_hall, topic_filter, lag):
     async def script(hall):
         async with aiomqtt.Client(
@@ -321,7 +323,7 @@ def test_subscription_is_a_reader_also_while_its_client_is_away(in_hall, topic_f
     ],
 )
 @pytest.mark.slow
-@pytest.mark.long_cases(keep_every=3)
+@pytest.mark.long_cases
 def test_parts_get_every_message_that_they_read(in_hall, tables, topic):
     async def script(hall):
         assert (await hall.scan())[topic] >= 9  # a link may hold the last reading back
@@ -329,7 +331,7 @@ def test_parts_get_every_message_that_they_read(in_hall, tables, topic):
     in_hall(script, **tables)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_interests_and_mutes_outlast_a_dead_spot_and_end_with_their_observer(in_hall, monkeypatch):
     async def script(hall):
         hall.fleet.cut("robot")

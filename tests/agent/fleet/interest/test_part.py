@@ -46,7 +46,7 @@ def shown(device):
     return out.getvalue()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.event_loop("uvloop")
 async def test_commands_come_once_go_on_without_the_relay_and_obey_the_owner_of_their_topic(site):
     _, relay, robot, got = await row(site)
@@ -61,7 +61,7 @@ async def test_commands_come_once_go_on_without_the_relay_and_obey_the_owner_of_
     assert got == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_origin_that_has_restarted_gives_new_keys(site):
     camera, relay, robot, _ = await row(site)
     await until(lambda: not why_not(robot), "datagrams")
@@ -82,7 +82,7 @@ async def test_revocation_that_only_the_other_end_knows_stops_datagrams(site, re
     await until(lambda: why_not(robot), "the end of the datagrams")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_blocked_udp_leaves_the_links_and_is_shown(site, monkeypatch):
     monkeypatch.setattr(DatagramSocket, "send", lambda *_: None)
     camera, _, robot, got = await row(site)
@@ -92,6 +92,7 @@ async def test_blocked_udp_leaves_the_links_and_is_shown(site, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("padded", ["camera", "robot"])
 async def test_device_with_padded_links_has_no_channel(site, padded):
     camera, _, robot, got = await row(site, **{padded: {"steady_kbit_s": 400}})

@@ -54,7 +54,7 @@ async def more_poses(robot):
     await until(lambda: x_m() > before + 0.1, "further poses of the teammate")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_teammates_poses_need_no_link_and_wait_for_own_poses_only_while_those_come(site):
     teammate, _ = await start_robot(site, "relay")
     robot, poses = await start_robot(site, "robot", teammate.node.link_port)

@@ -18,6 +18,7 @@ def site_problems(device):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("has_gateway", [False, True])
 @pytest.mark.parametrize("topic", ["sensor/r1/pose", "sensor/r1/cpu_temp", "table/cells/a"])
 async def test_status_names_both_sites_of_a_clients_message(topic, has_gateway):
@@ -33,7 +34,7 @@ async def test_status_names_both_sites_of_a_clients_message(topic, has_gateway):
         assert site_problems(r1) == site_problems(r2) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_status_names_a_linked_device_of_another_site_until_it_is_gone():
     async with LocalFleet() as fleet:
         r1 = await fleet.add_device({"device": "r1"})

@@ -206,7 +206,7 @@ async def test_old_time_is_noticed_after_two_reboots_in_quick_succession(cellar_
     assert await cellar_with(story) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_running_time_without_a_reading_counts_as_no_power_cut(cellar_with):
     ahead_s = 3 * OFF_S
 

@@ -62,7 +62,7 @@ def notes(device):
 
 
 @pytest.mark.slow
-@pytest.mark.long_cases(keep_every=3)
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("name", "failure", "reader"), CASES)
 async def test_alert_lasts_until_the_last_value_is_too_old(name, failure, reader):
     async with LocalFleet() as fleet:
@@ -95,6 +95,7 @@ async def start_robot(fleet, name, reader):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("name", "payload"),
     [
@@ -143,6 +144,7 @@ async def test_null_withdraws_a_value_at_once(payload):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("name", "payload", "fields", "is_named"),
     [
@@ -195,7 +197,7 @@ async def test_value_just_before_a_failure_raises_its_alert():
         assert cooling(fleet) == b"ON"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_restart_during_a_failure_does_not_end_the_alert_sooner():
     async with LocalFleet() as fleet:
         await start(fleet, "base", rule=[COOLING | {"state_age_max_ms": 40_000}])
@@ -209,6 +211,7 @@ async def test_restart_during_a_failure_does_not_end_the_alert_sooner():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("when", "form", "ending"),
     [

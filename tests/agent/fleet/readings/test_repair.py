@@ -55,6 +55,7 @@ def heard(device, topic):
     return got
 
 
+@pytest.mark.long
 async def test_missed_reading_is_no_message_and_a_rule_acts_on_it_once(fleet):
     siren, live = heard(fleet.device("cellar"), "siren"), heard(fleet.device("office"), SENSOR)
     fleet.cut("office")
@@ -76,6 +77,7 @@ async def test_alert_ends_by_a_missed_reading_that_is_older_than_the_alert(fleet
     assert siren == [b"on", b"off"]
 
 
+@pytest.mark.long
 async def test_reading_keeps_its_age_across_the_restart_and_absence_of_its_origin(fleet):
     fleet.cut("cellar")
     published_ns = time.monotonic_ns()
@@ -91,6 +93,7 @@ async def test_reading_keeps_its_age_across_the_restart_and_absence_of_its_origi
     assert new.world.reading("cellar", "door").heard_ns == pytest.approx(published_ns, abs=2e8)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_origin_gets_back_what_its_disk_lacks_and_keeps_what_is_later(
     fleet, tmp_path, is_restored
@@ -121,6 +124,7 @@ async def test_origin_that_loses_a_returned_reading_again_gets_it_back_as_quickl
         assert doors(fleet, "cellar") == {None}
 
 
+@pytest.mark.long
 async def test_reading_that_its_origin_gets_back_reaches_a_third_device_at_once(fleet):
     await fleet.kill("cellar")
     (fleet._state("cellar") / FILE).unlink()
@@ -136,6 +140,7 @@ async def test_reading_that_its_origin_gets_back_reaches_a_third_device_at_once(
     assert doors(fleet, "new") == {False}
 
 
+@pytest.mark.long
 async def test_readings_that_keep_coming_cause_no_repair_and_no_writes(fleet, monkeypatch):
     fetches, files = [], set()
     monkeypatch.setattr(ReadingsExchange, "fetch", lambda *call: fetches.append(call))
@@ -161,6 +166,7 @@ async def change_alone_until_killed(fleet, changes):
     return published_ns
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("changes", [2, 4])
 async def test_kill_keeps_a_few_quick_changes(fleet, changes):
     published_ns = await change_alone_until_killed(fleet, changes)
@@ -169,6 +175,7 @@ async def test_kill_keeps_a_few_quick_changes(fleet, changes):
     assert office.world.reading("cellar", "door").heard_ns == pytest.approx(published_ns, abs=2e8)
 
 
+@pytest.mark.long
 async def test_kill_during_a_stream_leaves_the_last_reading_that_others_have(fleet):
     await change_alone_until_killed(fleet, 7)
     for name in ("cellar", "office"):
@@ -183,6 +190,7 @@ async def test_deleted_reading_does_not_return(fleet):
     assert doors(fleet, "cellar", "office") == {None}
 
 
+@pytest.mark.long
 async def test_readings_of_a_removed_device_do_not_return(fleet):
     await fleet.add_device({"device": "away"})
     await quiet()
@@ -196,6 +204,7 @@ async def test_readings_of_a_removed_device_do_not_return(fleet):
     assert doors(fleet, "office", "away", "new") == {None}
 
 
+@pytest.mark.long
 async def test_devices_agree_on_what_a_full_origin_has_evicted(fleet):
     for batch in "ab":
         for number in range(READINGS_PER_DEVICE_MAX):
@@ -205,6 +214,7 @@ async def test_devices_agree_on_what_a_full_origin_has_evicted(fleet):
     assert dict(fleet.device("cellar").readings) == dict(fleet.device("office").readings)
 
 
+@pytest.mark.long
 async def test_stored_reading_waits_while_its_age_is_unknown(fleet, monkeypatch):
     monkeypatch.setattr(type(fleet.device("cellar").node.clock_state), "may_lag", True)
     fleet.cut("cellar")
@@ -217,6 +227,7 @@ async def test_stored_reading_waits_while_its_age_is_unknown(fleet, monkeypatch)
     assert doors(fleet, "cellar", "office") == {True}
 
 
+@pytest.mark.long
 async def test_stored_reading_is_never_recent_if_no_neighbour_has_the_time(fleet, monkeypatch):
     monkeypatch.setattr(type(fleet.device("cellar").node.clock_state), "may_lag", True)
     fleet.cut("cellar")
@@ -246,6 +257,7 @@ async def test_repaired_reading_is_old_for_a_model_and_its_window(fleet):
         assert fields.state_age_ns() > 35e9
 
 
+@pytest.mark.long
 async def test_damaged_file_is_replaced_by_what_others_return(fleet):
     await fleet.kill("cellar")
     (fleet._state("cellar") / FILE).write_bytes(b"\xc1")
@@ -254,6 +266,7 @@ async def test_damaged_file_is_replaced_by_what_others_return(fleet):
     assert doors(fleet, "cellar") == {False}
 
 
+@pytest.mark.long
 async def test_reading_that_cannot_be_repaired_is_a_problem(fleet):
     def reasons():
         problems = fleet.device("office").report()["problems"]

@@ -114,7 +114,7 @@ async def test_one_change_moves_a_shelf_for_all_even_for_a_device_that_was_off()
         await until_watched(True, True, True, False)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.virtual_time
 async def test_devices_that_disagree_are_named_until_the_site_has_a_hall():
     async with LocalFleet() as fleet:

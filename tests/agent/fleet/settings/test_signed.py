@@ -26,7 +26,7 @@ def here(tmp_path, monkeypatch):
     return tmp_path
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_operators_set_show_and_trace_a_setting(here, call):
     assert call("fleet", "init", "town")[0] == 0
     assert call("fleet", "issue", "lot-1")[0] == 0
@@ -75,7 +75,7 @@ def test_operators_set_show_and_trace_a_setting(here, call):
         )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_setting_of_a_revoked_operator_can_be_replaced_after_a_restart(here, call):
     """The next counter follows from what the device remembers, since the revoked one's value is on no topic."""
     assert call("fleet", "init", "town")[0] == 0
@@ -104,8 +104,7 @@ def test_setting_of_a_revoked_operator_can_be_replaced_after_a_restart(here, cal
         shown(plain, "30")
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize(
     "kind",
     [pytest.param("mosquitto", marks=needs_mosquitto), pytest.param("nats", marks=needs_nats)],
@@ -148,7 +147,7 @@ def test_one_command_sets_something_in_all_sites(here, call, kind):
     assert third[1].startswith("speed is set for device till-1 at site south, counter ")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_saved_work_is_listed_at_a_revocation_confirmed_and_restored(here, call):
     assert call("fleet", "init", "town")[0] == call("fleet", "issue", "shop")[0] == 0
     for name in ("desk", "fitter"):

@@ -51,6 +51,7 @@ async def test_device_without_a_link_counts_stores_and_publishes(fleet):
     assert published(fleet.device("door").node) == 3
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_other_disk_that_restarts_before_its_first_link_loses_nothing(
     fleet, tmp_path, is_restored
@@ -70,6 +71,7 @@ async def test_other_disk_that_restarts_before_its_first_link_loses_nothing(
     assert not office.node.ingress.retained_matching("flock/v1/home/outdone-count/#")
 
 
+@pytest.mark.long
 async def test_first_neighbour_need_not_know_the_contribution_nor_the_device_return(fleet):
     await fleet.add_device({"device": "office"})
     await fleet.add_device({"device": "spare"})
@@ -105,6 +107,7 @@ async def test_contribution_returns_from_a_neighbour_that_joins_no_contributions
     assert published(fleet["broker"]) == 501
 
 
+@pytest.mark.long
 async def test_contribution_stays_small_and_an_old_image_doubles_nothing(fleet, tmp_path):
     office = await fleet.add_device({"device": "office"})
     await count(fleet, 1)

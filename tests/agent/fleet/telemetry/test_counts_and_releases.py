@@ -51,6 +51,7 @@ async def go_back_and_forth(fleet, old, new):
     assert totals(door, office, away) == {total}
 
 
+@pytest.mark.long
 def test_counts_survive_going_back_and_forward(tmp_path):
     try:
         codes = release(LAST), release(PRESENT)

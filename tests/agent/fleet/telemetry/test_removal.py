@@ -78,7 +78,7 @@ def test_nothing_of_a_running_device_is_deleted(alive):
     assert deleted == ([] if alive else ["flock/v1/s/link/a/b", *others])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.virtual_time
 async def test_removed_device_that_a_spare_reports_as_lost_is_a_problem_until_it_is_removed_again():
     def remedies(name):
@@ -107,6 +107,7 @@ async def test_removed_device_that_a_spare_reports_as_lost_is_a_problem_until_it
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_removed_robot_that_returns_is_a_member_again(tmp_path, restarts):

@@ -108,7 +108,7 @@ async def test_input_that_nothing_configures_is_reported_at_once_with_the_closes
     assert "inputs.new is missing" in problem.why and "closest key, inputs.nwe" in problem.why
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_parked_rover_checks_a_version_against_its_last_reading():
     async with Rig(fields([PATH, ROCK]), model((1, 4))) as rig:
         assert rig.follower.describe_mismatch(model((1, 6))) == ""

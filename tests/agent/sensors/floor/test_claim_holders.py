@@ -14,7 +14,7 @@ def at(x_m, claim="s1", **fields):
     return {"x_m": x_m, "claim": claim, **fields}
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("names", "stall_s", "holder_m"), [("abc", 2, 0), ("ab", 2, 5), ("abc", 12, 5), ("ab", 12, 0)]
 )
@@ -37,7 +37,7 @@ async def test_holder_keeps_its_target_against_a_rover_that_returns_from_a_stall
         assert team.holders() == {"a"}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_holder_that_was_next_in_line_keeps_its_target_against_a_rover_that_has_restarted():
     async with yard("abc") as team:
         team.poses["b"] = at(2)
@@ -55,7 +55,7 @@ async def test_holder_that_was_next_in_line_keeps_its_target_against_a_rover_tha
         assert team.holders() == {"a"}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("names", ["ab", "abc"])
 async def test_rover_that_has_reached_the_target_keeps_it_when_its_former_holder_returns(names):
     async with yard(names) as team:
@@ -80,7 +80,7 @@ BAD_POSES = {
 }
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize("then", ["s1", None, "s2"])
 @pytest.mark.parametrize("bad", BAD_POSES)
 async def test_holder_keeps_its_target_through_a_bad_pose_and_what_its_model_makes_of_that(

@@ -14,6 +14,7 @@ def at(x_m, claim="s1"):
     return {"x_m": x_m, "claim": claim}
 
 
+@pytest.mark.long
 async def test_stuck_rover_leaves_its_target_to_one_that_has_waited_and_does_not_win_it_back():
     async with yard("ab") as team:
         team.poses["a"] = at(1.2)
@@ -30,6 +31,7 @@ async def test_stuck_rover_leaves_its_target_to_one_that_has_waited_and_does_not
         assert (team.holders(), team.lapses("b")) == ({"b"}, [])
 
 
+@pytest.mark.long
 async def test_lone_rover_claims_its_target_again_after_a_pause_or_once_it_is_freed():
     async with yard("a") as team:
         team.poses["a"] = at(3)
@@ -41,6 +43,7 @@ async def test_lone_rover_claims_its_target_again_after_a_pause_or_once_it_is_fr
         assert not team.lapses("a")
 
 
+@pytest.mark.long
 async def test_stuck_rover_gets_no_fresh_start_by_wavering():
     async with yard("a") as team:
         team.poses["a"] = lambda s: at(3, ["s1", "s2", None][int(s // 3) % 3])
@@ -59,6 +62,7 @@ async def test_report_of_a_lapse_ends_after_the_rover_has_turned_to_other_work()
         assert not team.lapses("a")
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("x_m", "fields"), [(0.9, {}), (2.5, {"radius_m": 2})])
 async def test_rover_that_works_at_its_target_keeps_it(x_m, fields):
     async with yard("a", **fields) as team:
@@ -93,6 +97,7 @@ async def test_rover_that_is_stopped_alone_leaves_its_target_even_if_it_is_there
         assert not team.lapses("a")
 
 
+@pytest.mark.long
 async def test_rover_that_waits_for_a_go_loses_its_target_only_if_others_drive():
     async with yard("ab", obeys_stops=True, sends_go=False) as team:
         team.poses["a"] = at(4)

@@ -12,6 +12,7 @@ from tests.features.floor_tracker.team import rows, stand
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("holder", ["r1", "r2"])
 async def test_holder_keeps_its_target_whichever_id_remains_after_a_split(holder):
     async with LocalFleet() as fleet:
@@ -37,6 +38,7 @@ async def test_holder_keeps_its_target_whichever_id_remains_after_a_split(holder
             assert not yard.targets(rival)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("x_m", "mine"), [(1.2, 1), (0.5, 0)])
 async def test_claim_lapses_unless_the_rover_sees_its_target_within_reach(x_m, mine):
     async with LocalFleet() as fleet:
@@ -56,6 +58,7 @@ async def test_claim_lapses_unless_the_rover_sees_its_target_within_reach(x_m, m
         assert rows(fleet, "r2", "can", "mine") == {can: [mine]}
 
 
+@pytest.mark.long
 async def test_stuck_rover_leaves_its_place_to_the_others():
     async with search_fleet() as fleet:
         stuck = await Searcher.added(fleet, "r1", 1, 1, 0.0, size_m=6)

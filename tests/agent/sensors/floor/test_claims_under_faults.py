@@ -52,6 +52,7 @@ class Rover:
         return None if dice > 0.9 else {"x_m": place.real, "y_m": place.imag, "claim": self.target}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seed", [0, *[pytest.param(n, marks=pytest.mark.long) for n in range(1, 10)]]
 )

@@ -193,7 +193,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_observer_without_a_model_does_not_load_numpy(tmp_path):
     subprocess.run([sys.executable, "-c", WITHOUT_NUMPY, tmp_path], check=True, timeout=DEADLINE_S)
 

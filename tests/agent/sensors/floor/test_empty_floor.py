@@ -47,6 +47,7 @@ async def test_board_that_has_never_had_a_camera_starts_no_press_and_says_why():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("own", "others", "starts"),
     [
@@ -69,6 +70,7 @@ async def test_living_agent_of_the_same_frame_shows_that_the_floor_is_empty(own,
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("end", ["silence", "goodbye", "kill", "cut"])
 async def test_floor_is_unknown_again_when_its_agent_has_ended(end):
     async with LocalFleet() as fleet:
@@ -117,8 +119,7 @@ async def test_heartbeats_do_not_hide_a_failed_camera(floor, starts):
         assert ("needs_scans = false" in waits_for(press)) != starts
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases(keep_every=2)
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("frame", "others", "is_named"),
     [

@@ -238,7 +238,7 @@ WRONG_VELOCITIES = {
 }
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize("speed_mps", [1, 0.05])
 @pytest.mark.parametrize("mistake", WRONG_VELOCITIES)
 def test_velocity_that_keeps_contradicting_the_positions_is_replaced(mistake, speed_mps):

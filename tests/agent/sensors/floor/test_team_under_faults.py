@@ -16,6 +16,7 @@ def views(fleet):
     return {name: rows(fleet, name, "sample", "mine", "taken") for name in NAMES}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 async def test_all_agree_on_the_targets_and_their_holders_after_healing(seed):
     random, present = Random(seed), set()

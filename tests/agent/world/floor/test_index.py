@@ -126,7 +126,7 @@ def test_last_report_of_a_distant_observer_is_lost_if_the_robot_has_come_near():
     assert [each.track.object for each in lost.failed()] == ["1-a"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_one_device_can_write_the_landmarks_of_a_warehouse():
     pallets = (landmark(f"{n}-a", n % 200, n // 200) for n in range(LANDMARKS_MAX))
 

@@ -276,6 +276,7 @@ async def forgotten_people(seed, is_camera):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("is_camera", [False, True])
 @pytest.mark.parametrize("seed", [0, 1, 33])
 def test_no_tracker_makes_a_reader_forget_somebody_who_was_just_detected(seed, is_camera):

@@ -189,6 +189,7 @@ def state_after(events, witness, other):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("witness", "other"), list(product(("camera", "r2"), ("b", "robot"))))
 def test_no_order_of_failures_makes_an_overlooking_observer_reliable(witness, other):
     events = (

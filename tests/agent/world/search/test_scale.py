@@ -58,6 +58,7 @@ def roam(grid, side_m, robots, seconds, unsearched_s):
     return team, tiles.of("map"), sizes
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("side_m", "seconds", "unsearched_s"),
     [

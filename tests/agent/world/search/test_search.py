@@ -65,7 +65,7 @@ async def test_robot_searches_a_small_yard_and_tells_its_agent():
         assert told(robot) == {"done": True, "left": 0, "places": 0, "given_up": 0}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_team_drives_much_less_than_robots_that_each_search_all():
     driven_m = {}
     for names in "a", "abc":
@@ -178,7 +178,7 @@ async def test_fixed_camera_searches_for_robots_and_a_dashboard_shows_it():
         assert (shown.x_m, shown.cell_m, shown.columns, shown.kinds) == (-0.25, 0.5, 24, ("can",))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("gone_h", "late_h"), [(5, -3), (-3, 5)])
 async def test_late_and_restarted_robots_know_the_ground_of_one_that_has_gone_and_its_age(
     clock_off_h, gone_h, late_h
@@ -219,7 +219,7 @@ async def test_robot_alone_keeps_its_ground_through_a_restart_and_adds_to_it():
         assert lefts[1] < lefts[0] - 0.1
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_sides_of_a_split_merge_their_ground_with_its_age(clock_off_h):
     async with search_fleet() as fleet:
         keys = {"camera": ALL_ROUND, "unsearched_s": 100}
@@ -249,7 +249,7 @@ async def test_neighbour_shares_the_ground_of_a_robot_that_crashes_before_it_can
         assert (await Searcher.added(fleet, "c", 9, 9)).progress.left == left < 0.85
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("claims", [True, pytest.param(False, marks=pytest.mark.long)])
 async def test_place_that_cannot_be_seen_is_given_up_and_stays_unsearched(claims):
     async with search_fleet() as fleet:
@@ -264,7 +264,7 @@ async def test_place_that_cannot_be_seen_is_given_up_and_stays_unsearched(claims
         assert len(robot.rows()) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_fence_that_the_floor_plan_lacks_traps_no_robot():
     async with search_fleet() as fleet:
         robot = await Searcher.added(fleet, "a", 1, 1, size_m=6)

@@ -95,7 +95,7 @@ def test_one_device_takes_at_most_16_mb_with_all_its_messages(extra):
     assert ("j-2", f"s-{number_max - 1}") in snapshot.all_readings, "the newest value stays"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_many_small_values_of_one_device_take_at_most_16_mb():
     subject = World(SITE, "j-1")
     with taking(16 * MIB):

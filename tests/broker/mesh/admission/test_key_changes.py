@@ -76,6 +76,7 @@ def test_last_messages_of_a_revoked_device_are_reported_missing(tmp_path, earlie
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("resent_as", ["skip", "parts"])
 def test_refused_answers_do_not_keep_a_revoked_devices_gap_open(tmp_path, resent_as):
     fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)

@@ -19,6 +19,7 @@ def row(seed=0, **options):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("qos", [0, 1])
 def test_age_is_never_too_low_under_stalls_loss_and_new_links(seed, qos):

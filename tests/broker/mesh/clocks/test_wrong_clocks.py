@@ -87,6 +87,7 @@ def take_new(network, name="b"):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("synchronised", [True, False])
 @pytest.mark.parametrize("tags", TAGS)
 def test_messages_arrive_at_once_whatever_the_clock_shows(fleet, tags, synchronised):
@@ -101,7 +102,7 @@ def test_messages_arrive_at_once_whatever_the_clock_shows(fleet, tags, synchroni
     assert not network.devices["b"].violations
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize("skew_ms", WRONG)
 @pytest.mark.parametrize("tags", TAGS[:2])
 def test_new_device_with_wrong_clock_exchanges_messages(fleet, tags, skew_ms):
@@ -164,7 +165,7 @@ def learn_time_from_server(network):
     network.heal()
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize("learn", [learn_time_from_neighbour, learn_time_from_server])
 @pytest.mark.parametrize("restarts", [0, 1])
 @pytest.mark.parametrize("tags", TAGS)

@@ -81,6 +81,7 @@ def ends(seed, receiver="c"):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("seed", range(6))
 def test_values_come_once_in_order_and_with_their_true_age_and_other_topics_lose_nothing(seed):
     ages = Ages("c")
@@ -301,7 +302,7 @@ def test_stalest_subscription_is_evicted_for_a_new_one():
     assert [interests.add("d0", topic, later_ns) for topic in "xy"] == [True, False]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @given(
     st.binary(max_size=80),
     st.sampled_from(["t", "flock/v1/town/tracks/a/eye", "compressed" * 30]),

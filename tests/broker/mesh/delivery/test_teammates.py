@@ -6,8 +6,7 @@ from sim.faults.plants import planted
 from sim.teammates import PLANTS, TeamRun
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
 def test_poses_come_once_in_time_and_with_their_true_age(seed):
     assert list(TeamRun(seed).violations()) == []

@@ -197,7 +197,7 @@ def test_request_that_repeats_a_stream_is_answered_once():
     assert len(mesh._state.peers["h"].resends) == 200
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_queued_resends_hold_no_bundles_in_memory():
     mesh = mesh_with_neighbour()
     mesh.receive("h", encode_frame([encode_credit(1 << 40)]), NOW_NS)
@@ -249,7 +249,7 @@ def test_forged_bundle_in_own_name_does_not_suppress_own_messages():
     assert b"real" in delivered
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_deletions_of_missing_topics_evict_no_values():
     mesh = new_mesh()
     mesh.publish("keep", b"v", NOW_NS, Policy(qos=1, retained=True))
@@ -276,7 +276,7 @@ def test_byte_limit_holds_for_growing_values_and_evictions_are_reported_once():
     assert held.take_evicted() == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_map_full_of_tombstones_accepts_values():
     held = RetainedMap()
     for number in range(RETAINED_ENTRIES_MAX):

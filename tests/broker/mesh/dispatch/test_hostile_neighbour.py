@@ -127,6 +127,7 @@ def test_random_hostile_frames_never_make_the_mesh_raise_or_spin(seed):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("budget", [0, pytest.param(1, marks=pytest.mark.long), 1 << 20])
 @pytest.mark.parametrize("only", [None, Header, *KINDS], ids=lambda of: of and of.__name__)
 def test_memory_stays_bounded_under_hostile_records(small_limits, budget, only):
@@ -296,6 +297,7 @@ REQUESTS = {
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", REQUESTS)
 def test_neighbour_that_sends_requests_without_end_is_disconnected(kind):
     driver = Driver(Random(1))
@@ -390,7 +392,7 @@ def test_gap_in_a_stream_without_room_causes_no_busy_loop(small_limits):
     assert not driver.mesh._state.repair._gaps
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_thousand_reconnects_leak_nothing_and_lose_nothing():
     driver = Driver(Random(1))
     introduce(driver, "g")

@@ -88,7 +88,7 @@ def reached(start, edges):
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
 def test_flood_gets_around_any_silent_link_or_device_at_once_in_any_shape(seed):
     random = stream(seed, "graph")

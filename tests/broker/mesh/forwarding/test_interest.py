@@ -124,6 +124,7 @@ def test_only_events_of_untracked_obstacles_are_flooded(tracked, duplicates):
     assert sum(each["duplicates"] for each in counters) - before == duplicates
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seeds",
     [

@@ -392,8 +392,7 @@ def test_single_message_on_an_idle_uplink_does_not_wait():
     assert network.payloads("r") == [b"1"]
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
 def test_no_fault_costs_a_fallback_and_values_travel_once(seed):
     assert list(LeafRun(seed).violations()) == []

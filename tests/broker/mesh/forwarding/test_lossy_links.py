@@ -93,7 +93,7 @@ def under_loss():
     return delays_ms[len(delays_ms) * 99 // 100], rovers.network.frames - before
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_copies_shorten_the_delay_under_loss_without_more_frames(monkeypatch):
     p99_ms, frames = under_loss()
     monkeypatch.setattr(LinkLoss, "update", lambda *_: None)

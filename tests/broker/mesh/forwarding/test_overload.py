@@ -45,7 +45,7 @@ def test_waiting_for_queues_saves_starved_rovers_a_quarter_of_their_grafts(monke
     assert patient < 0.75 * sum(map(grafts, seeds))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_slow_rovers_work_off_the_backlog_of_their_start():
     swarm = LoadedSwarm(10, Load(frame_ms=8), 1)
     swarm.run(11_000)
@@ -116,6 +116,7 @@ def gap_ms(kind, jitter_ms, links="ar rb ad db", silent="{parent}b", before_sile
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("kind", "jitter_ms", "gap_max_ms"),
     [
@@ -135,6 +136,7 @@ def test_waiting_for_queues_delays_no_subscriber_and_no_link_without_a_queue(
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", ["scan", "command"])
 @pytest.mark.parametrize(
     ("links", "silent"),

@@ -82,8 +82,7 @@ def worst_gaps_ms(graph, seed, links):
     return [max(ms for run in runs for ms in run[kind]) for kind in ("new", "moved")]
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases(keep_every=7)
+@pytest.mark.long
 @pytest.mark.parametrize("graph", GRAPHS)
 @pytest.mark.parametrize("seed", [0, 2, 3])
 def test_silent_link_delays_a_move_briefly_and_a_new_obstacle_not_at_all(graph, seed):
@@ -111,7 +110,7 @@ def test_slow_round_trips_between_the_relays_do_not_prolong_their_silence():
     assert rovers.measure_silence((first, second))["moved"][-1] < GAP_MS
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_spare_links_are_idle_again_once_the_link_between_relays_is_back():
     rovers = Rovers(10, "relays", 0)
 
@@ -125,7 +124,7 @@ def test_spare_links_are_idle_again_once_the_link_between_relays_is_back():
     assert frames() < 1.3 * calm
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("graph", ["dense", "relays"])
 def test_every_obstacle_arrives_while_packets_and_frames_are_lost(graph):
     rovers = Rovers(10, graph, 0)

@@ -162,7 +162,7 @@ def test_dead_link_is_closed_although_datagrams_arrive(has_news, within_s):
     assert not yard.mesh("a").statistics().peers
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_topics_stay_muted_although_no_link_carries_them_for_minutes():
     yard = settled()
     assert yard.count(130)["bundles"] == 130 / 5 * 4 * 3

@@ -53,8 +53,7 @@ def publish_rounds(network, rounds, options, prefix="m"):
     network.run(1_000)
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize(
     "options",
     [pytest.param(RELIABLE, marks=pytest.mark.slow), BEST_EFFORT],
@@ -87,6 +86,7 @@ def test_urgent_bundles_use_every_link_once_and_change_no_tree():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("fault", ["dead", "slow"])
 def test_urgent_messages_lose_no_time_if_a_link_of_the_tree_fails(seed, fault):
@@ -295,7 +295,7 @@ def test_poses_carry_the_announcements_of_other_poses_on_quick_links(latency_ms,
     assert (frames_out() - frames < 1.5 * (bundles_out(network) - bundles)) == are_shared
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_heartbeats_that_wait_for_shared_frames_cause_no_grafts():
     devices = names(25)
     torus = [(name, devices[at - step]) for at, name in enumerate(devices) for step in (1, 5)]
@@ -325,7 +325,7 @@ def poses_lost_in_a_ring(blocked_from, topic, delivery):
     return 70 - len(set(network.payloads("d04")))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_repair_for_poses_does_not_allow_for_shared_frames():
     """A reading is announced within a second, and the graft takes one more pose. Shared frames would add three."""
     topic = "flock/v1/town/sensor/d00/pose"

@@ -133,8 +133,7 @@ def throttle(size, slow, share, seed=1):
     return rovers, before, short, after
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize(("share", "p99_ms"), [(1 / 2, 1_000), (1 / 3, 1_500)])
 def test_nine_slow_rovers_send_less_and_recover_within_five_seconds(share, p99_ms):
     _, before, short, after = throttle(9, slice(None), share)
@@ -144,7 +143,7 @@ def test_nine_slow_rovers_send_less_and_recover_within_five_seconds(share, p99_m
     assert after.p99_ms() < 20
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("slow", [slice(1), pytest.param(slice(8, 9), marks=pytest.mark.long)])
 def test_one_slow_rover_does_not_delay_the_others(slow):
     for seed in range(1, 6):
@@ -154,7 +153,7 @@ def test_one_slow_rover_does_not_delay_the_others(slow):
         assert short.p99_ms() < 1_000
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_rovers_that_do_not_notice_their_lag_fail(monkeypatch):
     monkeypatch.setattr(Lag, "on_timer", lambda *_: None)
     _, before, short, _ = throttle(9, slice(None), 1 / 2)

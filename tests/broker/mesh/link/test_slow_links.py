@@ -112,7 +112,7 @@ def test_link_that_became_slow_while_it_was_idle_is_not_flooded():
     assert_fresh(radio, "b", 2.5)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_own_queue_never_becomes_the_least_round_trip():
     radio = Radio(ab=2)
     saturate(radio, 65)
@@ -197,7 +197,7 @@ def test_tight_loop_at_qos_0_is_slowed_to_the_fast_link_and_not_to_the_weak_one(
     assert all(radio.arrivals["c", f"tile/{each}"] for each in range(400))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_weak_robot_lags_in_a_reliable_stream_and_slows_its_publisher_only_to_lose_nothing():
     radio, sent = Radio(ab=2, ac=100), []
 

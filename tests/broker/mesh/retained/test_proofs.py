@@ -160,6 +160,7 @@ def test_relay_cannot_forge_a_proof_if_everything_is_signed(signed_fleet, by):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @BOTH
 @pytest.mark.parametrize("qos", [0, 1])
 def test_values_published_in_one_turn_have_separate_proofs(tmp_path, strength, qos):

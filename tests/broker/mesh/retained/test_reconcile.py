@@ -60,6 +60,7 @@ def test_ten_differences_in_ten_thousand_values_cost_at_most_20_kb():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("different", [1, 30, 300, 3000])
 def test_bytes_are_proportional_to_the_difference(different):
     network = separated(3_000)
@@ -110,6 +111,7 @@ def test_differences_that_logs_can_supply_start_no_reconciliation():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("cut_after_ms", [0, 3, 6, 9, 12, 1_000])
 def test_maps_agree_if_both_start_while_values_change_and_the_link_fails(cut_after_ms):
     network = separated(2_000)

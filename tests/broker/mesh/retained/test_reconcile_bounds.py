@@ -126,7 +126,7 @@ def test_repeated_question_is_queued_once():
     assert len(mesh._state.peers["h"].exchange.entries_due) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_neighbour_that_keeps_asking_is_disconnected():
     mesh = mesh_with_neighbour(2_000)
     sent = 0
@@ -141,7 +141,7 @@ def test_neighbour_that_keeps_asking_is_disconnected():
     assert mesh.statistics().counters["bad_frames"] == 8
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_neighbour_may_ask_again_in_the_next_time_window():
     mesh = mesh_with_neighbour(2_000)
     while not take_events(mesh):

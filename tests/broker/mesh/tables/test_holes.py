@@ -69,7 +69,7 @@ def test_search_crosses_restarted_relays_over_lossy_links(seed):
     assert not network.devices["d"].running._state.hole_search.forwarded
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [5, 68, 69])
 def test_guarantees_hold_under_outages_that_outlast_the_wait_for_a_gap(seed):
     mix = FaultMix(

@@ -201,8 +201,7 @@ def test_count_is_a_lower_bound_while_no_neighbour_answers(monkeypatch):
     assert missing(network) == {"a": (12, True)}
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 def test_counts_are_true_under_long_outages_with_small_logs(seed):
     mix = FaultMix(

@@ -62,6 +62,7 @@ def copies(listener, prefix):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", KINDS)
 async def test_each_message_crosses_once_and_does_not_return(tmp_path, kind):
     async with foreign(kind, tmp_path) as broker, pair(tmp_path, at(broker)) as (a, b):
@@ -165,6 +166,7 @@ async def test_retained_values_and_deletions_cross_in_both_directions(tmp_path, 
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", KINDS)
 async def test_qos_1_messages_wait_until_a_killed_broker_returns(tmp_path, kind):
     async with foreign(kind, tmp_path) as broker, pair(tmp_path, at(broker)) as (a, b):
@@ -186,6 +188,7 @@ async def test_qos_1_messages_wait_until_a_killed_broker_returns(tmp_path, kind)
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", KINDS)
 async def test_standby_device_takes_over_when_the_active_one_crashes(tmp_path, kind):
     async with (
@@ -221,6 +224,7 @@ async def test_standby_device_takes_over_when_the_active_one_crashes(tmp_path, k
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", KINDS)
 async def test_messages_of_the_takeover_enter_once_although_the_crashed_device_stays_off(
     tmp_path, kind

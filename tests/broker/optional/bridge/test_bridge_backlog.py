@@ -90,7 +90,7 @@ async def publish(node, topic, payloads, **options):
     await node.committed()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_messages_wait_over_a_restart_and_a_change_of_the_filters(tmp_path):
     async with site_without_hub(tmp_path) as site:
         gateway = await site.start("a", PLAIN)
@@ -188,7 +188,7 @@ async def test_connected_hub_gets_messages_although_the_log_takes_none(tmp_path,
         assert gateway.clients.log.losses == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_other_gateway_goes_on_where_the_killed_one_was(tmp_path):
     count = 3_000
 

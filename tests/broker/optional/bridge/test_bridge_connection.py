@@ -35,6 +35,7 @@ async def pings_in_a_minute(broker):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("keys", "demanded_s", "pings"),
     [({}, 0, {2}), ({"keep_alive_s": 600}, 0, {0}), ({"keep_alive_s": 600}, 14, {4, 5})],
@@ -69,6 +70,7 @@ async def test_unacknowledged_message_reveals_a_dead_connection_before_the_keep_
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("habits", "keys", "version"),
     [
@@ -90,6 +92,7 @@ async def test_client_id_is_the_users():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("mqtt5", [True, False])
 async def test_refused_filter_is_named_and_tried_again_while_all_else_crosses(mqtt5):
     async with HostedBroker(Habits(mqtt5, forbidden=("a/#",))) as broker, gateway(broker) as device:

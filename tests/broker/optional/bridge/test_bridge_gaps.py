@@ -186,6 +186,7 @@ async def test_gap_over_a_restart_of_the_source_is_filled(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("goes_on", ["a", "b"])
 @pytest.mark.virtual_time
 async def test_gateway_that_ends_within_a_gap_is_followed_with_few_repeats(tmp_path, goes_on):
@@ -309,6 +310,7 @@ async def test_source_gives_only_its_own_readings_and_only_to_devices(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("at_ms", "bundle", "oldest"),
     [(-(2**63), 11, (0, 1)), (2**64 - 1, -(2**63), (0, 1)), (0, 11, (0, 2**64 - 1))],

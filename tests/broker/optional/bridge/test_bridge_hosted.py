@@ -161,6 +161,7 @@ async def test_broker_that_keeps_the_session_but_goes_back_in_time_gets_the_valu
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @HOSTED
 @pytest.mark.parametrize(
     ("local", "remote"), [("", "shops/1/"), ("far/", ""), ("far/", "shops/1/")]
@@ -231,6 +232,7 @@ async def test_old_value_from_the_other_part_of_a_split_mesh_is_replaced(
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @HOSTED
 @pytest.mark.parametrize("seed", [1, 0, *range(2, 8)])
 async def test_values_end_equal_and_messages_arrive_after_overlapping_faults(

@@ -83,6 +83,7 @@ async def keep_publishing(node, seconds, *topics, size_bytes=1):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @ANSWERS
 async def test_refusal_of_everything_after_a_restart_with_a_backlog_loses_nothing(tmp_path, answer):
     async with bridged(tmp_path, habits_of(answer)) as (broker, site, first):
@@ -102,6 +103,7 @@ async def test_refusal_of_everything_after_a_restart_with_a_backlog_loses_nothin
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     "quota",
     [(1, 1), (1, 3), (3, 10), (20, 45), (6_000, 10, len), (12_000, 70, len)],
@@ -143,6 +145,7 @@ async def test_poison_message_without_other_traffic_waits_and_is_tried_rarely(tm
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @ANSWERS
 async def test_forbidden_topic_is_given_up_while_others_flow(tmp_path, monkeypatch, answer):
     if answer == codes.QUOTA_EXCEEDED:  # such a topic is given up only if it holds up the others
@@ -164,7 +167,7 @@ async def test_forbidden_topic_is_given_up_while_others_flow(tmp_path, monkeypat
         await until(lambda: broker.payloads("out/bad") == [b"allowed now"], "the next message")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("topics", [1, 8])
 async def test_witnesses_are_found_behind_more_forbidden_messages_than_may_wait(
     tmp_path, monkeypatch, topics

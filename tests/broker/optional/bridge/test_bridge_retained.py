@@ -386,6 +386,7 @@ async def test_message_over_the_size_limit_is_reported_and_holds_up_no_other_top
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", MOSQUITTOS)
 async def test_long_backlog_enters_in_order_without_messages_that_are_too_large(tmp_path, kind):
     async with (
@@ -432,7 +433,7 @@ async def test_query_reports_values_that_find_no_room_as_present(tmp_path, kind,
     assert sorted(values.values(), key=str) == [None, bytes(100), b"small"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_broker_that_takes_the_user_name_as_client_id_keeps_the_bridge(tmp_path):
     """Each query would end the bridge's own connection, and its session with the messages that wait there."""
 

@@ -62,6 +62,7 @@ async def return_of_a(site, seconds=20):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @VERSIONS
 @pytest.mark.parametrize("fault", ["crash", "stop", "shut out"])
 async def test_standby_lets_in_what_the_failed_gateway_has_missed(tmp_path, habits, fault):
@@ -114,8 +115,8 @@ async def test_relieved_gateway_discards_its_session_also_after_its_successors_r
         assert status(returned).state == "standby"
 
 
+@pytest.mark.long
 @VERSIONS
-@pytest.mark.slow
 async def test_messages_that_only_the_failed_gateway_has_are_named_and_enter_at_its_return(
     tmp_path, habits
 ):
@@ -227,6 +228,7 @@ async def test_message_is_not_taken_for_the_echo_of_an_equal_one_that_was_never_
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("missed", [2, pytest.param(7, marks=pytest.mark.slow)])
 async def test_drained_messages_are_not_taken_for_copies_of_later_equal_ones(tmp_path, missed):
     async with bridged(tmp_path, QUEUEING) as (broker, site, _):

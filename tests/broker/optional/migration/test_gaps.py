@@ -108,6 +108,7 @@ async def test_repair_is_made_when_the_replica_holder_is_linked_again(site, monk
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     "meanwhile", ["nothing", "subscribes", "comes and goes", "holder is cut off"]
 )
@@ -161,6 +162,7 @@ async def test_hole_that_is_given_up_is_reported_and_stays_a_gap_of_the_session(
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("sequence", "comes_late"), [(4, True), (2, False)])
 async def test_large_message_with_a_missed_piece_outlasts_a_merge(
     site, monkeypatch, sequence, comes_late

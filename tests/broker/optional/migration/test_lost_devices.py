@@ -24,6 +24,7 @@ def without_repeats(payloads):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("where", "qos", "is_silent"), [("keeper", 1, False), ("other", 2, True)])
 @pytest.mark.virtual_time
 async def test_kill_loses_nothing_and_repeats_less_than_a_second(site, where, qos, is_silent):

@@ -280,7 +280,7 @@ async def test_short_subscriptions_do_not_erase_the_history_of_a_long_one(site):
     assert client.got == numbers(0, 5)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_acknowledged_retained_events_from_before_an_upgrade_are_merged(site):
     await site.boot("abc")
     client = site.client()
@@ -300,7 +300,7 @@ async def test_acknowledged_retained_events_from_before_an_upgrade_are_merged(si
     assert set(client.got) == set(numbers(0, 3))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_nothing_is_left_of_sessions_that_have_moved_and_expired(site):
     await site.boot("abc")
     for number in range(5):
@@ -362,6 +362,7 @@ async def test_expiry_stays_a_loss_if_the_continued_session_lacks_the_filter(sit
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("moves", ["by a kill", "by a migration"])
 async def test_renewed_subscription_outlasts_a_move_and_a_stale_unsubscribe(site, moves):
     await site.boot("abc")

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.virtual_time
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("qos", [1, 2])
 @pytest.mark.parametrize("departure", ["leaves", "vanishes", "its device restarts"])
 async def test_after_no_session_each_message_comes_once(site, qos, departure):

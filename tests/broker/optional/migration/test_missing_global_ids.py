@@ -50,6 +50,7 @@ async def test_message_without_a_global_id_does_not_hide_what_was_acknowledged(
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_merge_that_is_repeated_takes_messages_without_a_global_id_once(
     site, monkeypatch, restarts
@@ -144,6 +145,7 @@ async def test_superseded_retained_message_is_taken_if_the_session_began_later(s
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("read_s", [0.3, 1.0])
 async def test_kill_just_after_the_backlog_was_rewritten_loses_nothing(site, monkeypatch, read_s):
     await site.boot("abc")

@@ -20,6 +20,7 @@ def compare(site, device, payload, topic="t"):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("payload", [b"new", b""])
 @pytest.mark.parametrize("wait_s", [0, 20])
 @pytest.mark.virtual_time

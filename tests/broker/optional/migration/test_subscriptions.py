@@ -69,6 +69,7 @@ async def test_filters_one_by_one_wait_only_once_for_a_keeper_that_is_behind(sit
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("gives_way", ["holder", "keeper"])
 @pytest.mark.virtual_time
 async def test_device_that_restarts_during_a_split_still_offers_its_filters(site, gives_way):

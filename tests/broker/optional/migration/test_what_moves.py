@@ -46,6 +46,7 @@ async def test_new_replica_holder_gets_the_jobs_that_wait(site):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("fate", ["runs", "is killed", "has it half open"])
 @pytest.mark.parametrize("returns", [True, False])
 async def test_return_to_another_device_ends_the_will_delay(site, fate, returns):
@@ -70,6 +71,7 @@ async def test_return_to_another_device_ends_the_will_delay(site, fate, returns)
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("replica_holder_restarts", [False, True])
 async def test_progress_in_a_backlog_that_has_moved_outlasts_a_kill(site, replica_holder_restarts):
     await site.boot("ab")
@@ -209,6 +211,7 @@ async def moved_without_client(site, will_delay_s, *, is_half_open=False):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("delay_s", "is_half_open"), [(20, False), (20, True), (0, True)])
 async def test_will_stays_due_if_the_session_moves_after_its_client_was_refused(
     site, delay_s, is_half_open
@@ -220,6 +223,7 @@ async def test_will_stays_due_if_the_session_moves_after_its_client_was_refused(
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("device", "restarts"), [("a", False), ("b", False), ("c", False), ("b", True)]
 )
@@ -254,7 +258,7 @@ async def test_will_stays_due_if_its_device_first_hears_of_the_moved_sessions_re
     assert watcher.got == [b"will"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_unclaimed_session_that_has_moved_without_its_client_is_absorbed(site):
     await site.boot("abc")
     client = site.client()

@@ -66,7 +66,7 @@ def test_every_class_of_topics_is_tried():
     assert {classify(topic).name for topic in NEEDED} == {row.name for row in TABLE}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     "way",
     [pytest.param(w, marks=[] if w.user == "eve" else pytest.mark.slow) for w in WAYS],

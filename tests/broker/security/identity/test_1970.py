@@ -32,7 +32,7 @@ def _has_link(status):
     return any(link["established"] for link in status["links"])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("dials", ["old", "new"])
 def test_device_with_a_clock_of_1970_links_and_learns_the_time(tmp_path, dials):
     environment = environment_of_1970()

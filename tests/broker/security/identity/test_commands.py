@@ -32,7 +32,7 @@ def here(tmp_path, monkeypatch, call):
     return tmp_path
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_issue_renew_rotate_and_revoke_in_a_running_fleet(here):
     """Changes for lot-2 are published through lot-1."""
     for name in ("lot-1", "lot-2"):
@@ -263,7 +263,7 @@ def test_private_keys_are_not_printed_and_not_readable_by_others(here, call):
     assert {p for p in here.rglob("*") if p.is_file() and b"PRIVATE" in p.read_bytes()} == set(keys)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_revoke_that_reached_no_device_can_be_repeated_with_another_address(here, call):
     for name in ("lot-1", "lot-2"):
         call("fleet", "issue", name)

@@ -403,7 +403,7 @@ def test_missing_tables_of_an_existing_device_toml_are_named(tmp_path, existing,
     assert config.read_text() == existing
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_gateway_gets_its_bridge_with_the_invitation(tmp_path, monkeypatch, call):
     monkeypatch.chdir(tmp_path)
     assert call("fleet", "init", "shops")[0] == 0

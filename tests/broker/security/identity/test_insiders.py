@@ -189,7 +189,7 @@ def link(one, other):
 # A dishonest origin.
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     "strength", [TagStrength.MAC, pytest.param(TagStrength.SIGNED, marks=pytest.mark.slow)]
 )
@@ -227,7 +227,7 @@ async def test_messages_in_the_name_of_another_device_are_refused(tmp_path, stre
         assert not b.mesh.counters.get("gaps")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.event_loop("uvloop")
 async def test_only_operators_can_publish_model_versions(tmp_path):
     """The links are x - b - c. The operator publishes through b, and x through c, its own plain port, and the mesh."""
@@ -272,7 +272,7 @@ async def relayed(directory, strength):
         yield a, b, await scene.insider("r", a, b)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @BOTH
 @pytest.mark.event_loop("uvloop")
 async def test_relay_that_alters_messages_is_disconnected_and_none_is_lost(tmp_path, strength):
@@ -290,7 +290,7 @@ async def test_relay_that_alters_messages_is_disconnected_and_none_is_lost(tmp_p
         assert b.listener.payloads("t") == payloads
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @BOTH
 @pytest.mark.event_loop("uvloop")
 async def test_forged_messages_are_accepted_only_under_mac_and_without_authority(
@@ -345,6 +345,7 @@ async def test_forged_messages_are_accepted_only_under_mac_and_without_authority
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @BOTH
 @pytest.mark.event_loop("uvloop")
 async def test_repeated_bundles_are_duplicates_also_after_a_restart(tmp_path, strength):

@@ -96,7 +96,7 @@ def test_successor_from_the_second_of_the_revocation_is_not_revoked_by_an_older_
         assert [each.pem.encode() for each in authority.members(T_MS)] == [successor]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_device_is_revoked_with_an_older_copy(tmp_path):
     output_of("fleet", "init", "town", cwd=tmp_path)
     for name in ("lot-1", "lot-2", "lot-3"):

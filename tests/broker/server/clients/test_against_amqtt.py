@@ -185,6 +185,7 @@ async def test_embedded_broker_passes(scenario: Scenario) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     "scenario",
     [each for each in SCENARIOS if each not in FIXED_UPSTREAM],

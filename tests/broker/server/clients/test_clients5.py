@@ -220,7 +220,7 @@ USUAL = [("mqtt4", "5", "mqtt"), ("mqtt", "5", "ws"), ("mqtt", "4", "ws")]
 OTHERS = [case for case in product(["mqtt4", "mqtt"], "45", ["mqtt", "ws"]) if case not in USUAL]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @needs_mqttjs
 @pytest.mark.parametrize(
     "cases", [USUAL, pytest.param(OTHERS, marks=pytest.mark.long)], ids=["usual", "others"]
@@ -385,7 +385,7 @@ def start_home_assistant(place: Place) -> PahoClient:
     return home
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_home_assistant(places):
     here, there = places
     with paho_client(there.port, "zigbee2mqtt") as devices:

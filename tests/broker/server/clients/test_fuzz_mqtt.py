@@ -6,7 +6,7 @@ from flockmq_broker.server.clients.connection import Connection
 from tools.fuzz_mqtt import fuzz
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [2, 3])
 async def test_device_survives_malformed_packets(seed):
     await fuzz(2_000, seed)

@@ -181,6 +181,7 @@ KINDS = ["ring", "full", "nearest"]
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_graph_stays_connected_while_devices_join_and_round_trips_change(kind, seed):
@@ -201,6 +202,7 @@ def test_graph_stays_connected_while_devices_join_and_round_trips_change(kind, s
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_remaining_devices_connect_after_many_have_died(kind, seed):
@@ -215,6 +217,7 @@ def test_remaining_devices_connect_after_many_have_died(kind, seed):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_halves_of_a_partitioned_fleet_stay_connected_and_join_later(kind, seed):
@@ -255,6 +258,7 @@ def test_parts_join_when_no_device_knows_all_others(kind, seed):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_two_fleets_join_through_one_known_device(kind, seed):

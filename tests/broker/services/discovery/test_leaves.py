@@ -32,6 +32,7 @@ def is_leaf(device):
     return sorted(uses(device).values()) == ["spare", "uplink"]
 
 
+@pytest.mark.long
 async def test_ninth_device_makes_a_robot_a_leaf(start, monkeypatch):
     monkeypatch.setattr(Medium, "find", lambda *_: WIRELESS)
     async with contextlib.AsyncExitStack() as stack:
@@ -46,6 +47,7 @@ async def test_ninth_device_makes_a_robot_a_leaf(start, monkeypatch):
         await until(lambda: is_leaf(robot), "an uplink and a spare")
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("is_silent", [False, True])
 async def test_leaf_whose_wired_devices_fail_is_back_in_about_a_second(
     start, is_silent, monkeypatch

@@ -55,7 +55,7 @@ def swarm(monkeypatch):
     return Swarm(monkeypatch)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_two_pairs_that_started_apart_share_an_obstacle_when_they_meet(tmp_path, monkeypatch):
     air, devices = Air(monkeypatch), []
     air.places = dict.fromkeys("cd", "crater")

@@ -53,6 +53,7 @@ async def as_client(node):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("publish", [as_program, as_client])
 @pytest.mark.virtual_time
 async def test_slow_subscriber_loses_nothing_to_a_fast_publisher(tmp_path, publish):

@@ -41,7 +41,7 @@ def past(port, count, *options):
     return output_of("sub", "-p", port, "--since", "1h", "-C", count, *options)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_past_messages_are_there_after_a_kill(tmp_path):
     config = device_toml(tmp_path, KEEPS)
     with device(config) as (process, port, _):
@@ -61,7 +61,7 @@ def test_past_messages_are_there_after_a_kill(tmp_path):
         poll_until(lambda: output_of("status", "-p", port), lambda shown: kept in shown)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["full", "read-only"])
 def test_past_messages_come_from_a_disk_that_takes_nothing(tmp_path, how):
     config = device_toml(tmp_path, KEEPS)

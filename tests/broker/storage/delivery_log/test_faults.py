@@ -399,6 +399,7 @@ async def test_checkpoint_writes_only_what_a_cursor_has_not_passed(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("move", ["not stored", "refused", "not synced", "synced"])
 async def test_power_cut_at_any_step_of_a_checkpoint_skips_nothing(tmp_path, monkeypatch, move):
     """What a cursor has passed is left out only if no power cut can put it back."""

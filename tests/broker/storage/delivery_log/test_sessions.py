@@ -183,7 +183,7 @@ async def test_cursor_of_a_bridge_gets_all_that_matches_with_its_origin(tmp_path
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_kills_while_a_backlog_is_read_repeat_nothing_at_qos_2(tmp_path):
     node, away = await start("a", tmp_path), Faithful("away")
     await away.connect(node.port, ("t", 2))

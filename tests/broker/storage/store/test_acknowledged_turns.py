@@ -75,7 +75,7 @@ def worst_loss(journal, steps, stride, damage):
 
 
 @pytest.mark.slow
-@pytest.mark.long_cases(keep_every=4)
+@pytest.mark.long_cases
 @pytest.mark.parametrize("workload", WORKLOADS)
 @pytest.mark.parametrize(
     ("stride", "damage"),

@@ -53,6 +53,7 @@ def test_turn_takes_less_space_than_its_topic_and_value(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("count", [150, 400])
 @pytest.mark.parametrize("damage", [b"\xa5", b"\xa5" * 16_384, bytes(PAGE_BYTES)], ids=len)
 def test_damage_costs_only_the_turns_that_it_touches(tmp_path, count, damage):

@@ -284,7 +284,7 @@ def test_message_with_a_damaged_topic_is_dropped(tmp_path):
     assert [message.serial for message in session.messages] == [0, 1]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_damaged_database_never_prevents_a_start(tmp_path):
     """Whichever bytes are wrong, and wherever it ends."""
     commit(tmp_path / "whole", *(turn(number) for number in range(1, 20)))

@@ -117,7 +117,7 @@ def test_journals_that_outgrow_a_slow_checkpoint_name_the_slow_disk(tmp_path, mo
         store.commit(MeshChanges(clock_bound=1))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_journal_has_room_after_a_description_of_all_sessions(tmp_path):
     """It follows a failed commit. If it made the next one fail, another one would follow, and so on."""
     queued = [

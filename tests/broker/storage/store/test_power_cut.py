@@ -57,6 +57,7 @@ def left_by_power_cut(synced, to):
 
 # The last one comes after the journal was moved into the database, which it is at 4 MiB.
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     "acknowledged_min", [30, *(pytest.param(count, marks=pytest.mark.slow) for count in (1, 300))]
 )

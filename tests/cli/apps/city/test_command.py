@@ -238,7 +238,7 @@ def test_device_that_ends_by_itself_ends_a_headless_demo(start, tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_port_in_use_is_reported_in_one_line(start, port):
     with socket.create_server(("127.0.0.1", port + 2)):
         process = start("headless=True")

@@ -37,6 +37,7 @@ def refusal(*arguments):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("arguments", "advice"),
     [

@@ -29,6 +29,7 @@ from tests.support.waiting import DEADLINE_S
 slow = pytest.mark.slow
 
 
+@pytest.mark.long
 @slow
 def test_agent_asks_for_name_and_site_and_prints_refusals(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
@@ -148,6 +149,7 @@ async def until_agent_is(state, device, agent):
             await asyncio.sleep(0.1)
 
 
+@pytest.mark.long
 @slow
 async def test_only_the_newest_result_follows_a_slow_command(folder, fleet):
     async with driving(folder, fleet) as agent:
@@ -209,6 +211,7 @@ def joystick(folder, kind):
         edit(folder / "agent.py", "repeat(step,", "repeat(steer, control), repeat(step,")
 
 
+@pytest.mark.long_cases
 @slow
 async def test_joystick_overrules_the_model_until_it_hands_over(folder, fleet, joystick):
     async with driving(folder, fleet) as agent:
@@ -221,6 +224,7 @@ async def test_joystick_overrules_the_model_until_it_hands_over(folder, fleet, j
         await agent.drive_until(9, "drive(9) ends")
 
 
+@pytest.mark.long_cases
 @slow
 async def test_model_waits_for_a_joystick_that_hangs_from_the_start(folder, fleet, joystick):
     restore_timeout(folder)
@@ -248,6 +252,7 @@ async def test_operator_stops_the_joystick_too_and_gets_an_answer(folder, fleet,
         assert commands_of(agent)[-1] == "stop()"
 
 
+@pytest.mark.long
 @slow
 async def test_joystick_does_not_move_a_rover_whose_device_is_frozen(folder, fleet, joystick):
     async with driving(folder, fleet) as agent:
@@ -274,6 +279,7 @@ async def test_hanging_read_stops_rover_and_heartbeats_although_results_come(fol
         await until_agent_is("up", fleet.device("r1"), agent)
 
 
+@pytest.mark.long_cases
 @slow
 async def test_slow_sensor_does_not_delay_the_pose(folder, fleet):
     async with driving(folder, fleet) as agent:
@@ -322,6 +328,7 @@ GRIPPERS = {
 }
 
 
+@pytest.mark.long_cases
 @slow
 @pytest.mark.parametrize(
     ("kind", "gripper"), [("Agent", ""), *(("Control", way) for way in GRIPPERS)]
@@ -344,6 +351,7 @@ async def test_agent_skips_the_results_that_arrive_while_it_waits(folder, fleet,
         assert not {f"drive({speed})" for speed in range(3, 20)} & set(commands_of(agent))
 
 
+@pytest.mark.long
 @slow
 async def test_hanging_command_ends_the_heartbeats_and_is_not_interrupted(folder, fleet):
     restore_timeout(folder)
@@ -375,6 +383,7 @@ Motors.wake = lambda motors: call("exit") or wake(motors)
 """
 
 
+@pytest.mark.long
 @slow
 async def test_signals_wait_for_the_running_command_and_drop_the_next(folder, fleet):
     set_constant(folder, "END_S = 3600")
@@ -395,6 +404,7 @@ async def test_signals_wait_for_the_running_command_and_drop_the_next(folder, fl
         assert "Traceback" not in agent.output
 
 
+@pytest.mark.long_cases
 @slow
 async def test_agent_outlives_its_terminal_with_nohup(folder, fleet):
     async with driving(folder, fleet, launcher=["nohup"]) as agent:
@@ -403,6 +413,7 @@ async def test_agent_outlives_its_terminal_with_nohup(folder, fleet):
             await agent.drive_until(speed, f"drive({speed}) ends")
 
 
+@pytest.mark.long_cases
 @slow
 async def test_ctrl_c_ends_hardware_that_does_not_start(folder, fleet):
     (folder / "hold-start").touch()
@@ -460,6 +471,7 @@ threading.Thread(target=time.sleep, args=[3600]).start()
 """
 
 
+@pytest.mark.long_cases
 @slow
 @pytest.mark.parametrize("cause", ["signal", "error"])
 async def test_agent_ends_although_a_driver_has_left_a_thread_running(folder, fleet, cause):
@@ -474,6 +486,7 @@ async def test_agent_ends_although_a_driver_has_left_a_thread_running(folder, fl
         assert ("pose is unplugged" in agent.output) == (cause == "error")
 
 
+@pytest.mark.long_cases
 @slow
 async def test_failed_stop_is_shown(folder, fleet):
     async with driving(folder, fleet) as agent:
@@ -489,7 +502,7 @@ class Rover:
 """
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("pretend", "real_file", "last_line"),
     [

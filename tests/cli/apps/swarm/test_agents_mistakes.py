@@ -48,6 +48,7 @@ async def device(tmp_path):
         yield await fleet.add_device(rover_without_model(tmp_path))
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("methods", "line"),
     [
@@ -68,6 +69,7 @@ async def test_fatal_mistake_ends_the_agent_with_one_line(tmp_path, device, meth
         assert "speed 1" not in agent.output
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("methods", "line"),
     [

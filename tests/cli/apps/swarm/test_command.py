@@ -64,8 +64,7 @@ def test_other_ports_are_chosen_if_a_usual_one_is_taken(monkeypatch, usual):
         assert choose_ports(ROVERS, None)["r1"] == (PORT, PORT + 5, PORT + 100)
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGKILL, -9)])
 def test_no_process_outlives_the_demo(tmp_path, number, status):

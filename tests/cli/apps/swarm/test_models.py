@@ -217,7 +217,7 @@ print("loaded:", [name for name in sys.modules if name.startswith(("cv2", "flock
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_swarm_without_a_camera_loads_no_code_for_cameras(tmp_path):
     create_swarm(tmp_path / "plain", "orchard", 1)
     command = [sys.executable, "-P", "-c", WITHOUT_CAMERA, tmp_path / "plain"]

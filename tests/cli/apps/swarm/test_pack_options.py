@@ -63,8 +63,7 @@ def test_every_option_of_model_pack_is_a_key_with_the_same_default():
         assert (getattr(PackOptions(), key) or None) == (options[key].default or None)
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases(keep_every=3)
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("model", "options"),
     [

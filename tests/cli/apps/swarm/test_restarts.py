@@ -23,7 +23,7 @@ client.loop_forever()
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_many_edits_in_a_row_raise_no_alarm(tmp_path):
     (script := tmp_path / "agent.py").write_text(AGENT)
     (path := tmp_path / "device.toml").write_text('device = "r1"\n[broker]\nport = 0\n')

@@ -46,7 +46,7 @@ def test_rovers_are_those_of_compose(folder):
 
 
 @pytest.mark.slow_cases
-@pytest.mark.long_cases(keep_every=4)
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("file", "text", "reason"),
     [
@@ -186,6 +186,7 @@ def test_each_model_is_published_and_reported_under_its_own_name(folder):
         assert "left out" not in output
 
 
+@pytest.mark.long
 @slow
 def test_version_that_the_swarm_has_published_is_offered_only_after_it_has_changed(folder):
     model = (folder / "drive-1.tflite").read_bytes()
@@ -217,6 +218,7 @@ async def test_agent_that_fails_is_quoted(tmp_path):
     assert "runpy" not in "".join(lines)
 
 
+@pytest.mark.long
 @slow
 def test_swarm_follows_edits_and_survives_broken_ones(folder):
     with own_swarm(folder, "--devices", 2) as swarm:
@@ -286,6 +288,7 @@ finally:
 """
 
 
+@pytest.mark.long
 @slow
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGKILL, -9)])
 def test_no_process_outlives_the_command(folder, number, status):

@@ -156,6 +156,7 @@ def decoded(line):
     return cv2.imdecode(np.frombuffer(line.content(), np.uint8), cv2.IMREAD_COLOR)[..., ::-1]
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("fault", ["silent", "dark", "frozen"])
 async def test_cameras_fault_is_told_during_the_drive_and_in_the_summary(
     car, camera, tmp_path, fault
@@ -250,6 +251,7 @@ async def test_jpeg_and_png_are_recorded_side_by_side(car, tmp_path):
         assert f'"version":{version}' in drive.path.read_text()[:50]
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("options", [(), ("--size", 16, 8), ("--jpeg", "--size", 16, 8)])
 async def test_second_recorder_cannot_change_the_size_of_the_first(car, tmp_path, options):
     async with recording_at(car.port, tmp_path / "drive", *PICTURES) as first:
@@ -272,6 +274,7 @@ async def test_one_request_holds_until_its_recorder_has_gone(car):
     await until(lambda: pictures._size() is None, "the end of the request")
 
 
+@pytest.mark.long
 async def test_jpeg_without_opencv_says_so_to_its_own_recorder(car, tmp_path, monkeypatch):
     monkeypatch.setattr(recording, "import_module", lambda _: __import__("no_opencv"))
     async with (
@@ -284,6 +287,7 @@ async def test_jpeg_without_opencv_says_so_to_its_own_recorder(car, tmp_path, mo
     assert "OpenCV" not in png.said
 
 
+@pytest.mark.long
 async def test_recording_without_frames_is_renamed_and_the_next_have_their_own_size(car, tmp_path):
     words = "messages", "record", tmp_path / "drive", "-p", car.port, "--pictures", "--seconds", 1
     for kept in "drive.no-frames", "drive.no-frames-2":
@@ -303,6 +307,7 @@ async def test_recording_without_frames_is_renamed_and_the_next_have_their_own_s
     assert "--size is not used" not in second.said
 
 
+@pytest.mark.long
 async def test_recorder_of_the_last_release_gets_frames(car, tmp_path):
     env = releases.environment(releases.LAST, tmp_path / "release")
     async with recording_at(car.port, tmp_path / "drive", *PICTURES, env=env) as drive:
@@ -311,6 +316,7 @@ async def test_recorder_of_the_last_release_gets_frames(car, tmp_path):
     assert (drive.process.returncode, decoded(drive.lines()[0]).shape) == (0, (24, 32, 3))
 
 
+@pytest.mark.long
 async def test_device_of_the_last_release_is_recorded(tmp_path):
     env, config = (
         releases.environment(releases.LAST, tmp_path / "release"),

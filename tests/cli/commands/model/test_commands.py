@@ -104,7 +104,7 @@ def test_version_is_packed_and_verified_in_stages(here, call):
     assert "stage tell, tflite: digest correct, the sample's output is off by 0" in out
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_startup_messages_of_the_runtime_are_hidden(here, call):
     packed(call)
     again = ("--name", "occupancy", *PACK, "again")
@@ -259,7 +259,7 @@ def test_version_is_published_replaced_and_rolled_back(here, call):
         until_running("1", plain)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_rollback_uploads_files_that_the_device_no_longer_has(here, call):
     """They come from the folder from which the old version was published. If it is missing, the command reports it."""
     config = with_two_versions(here, call)
@@ -300,7 +300,7 @@ def test_rollback_uploads_files_that_the_device_no_longer_has(here, call):
         assert report(plain)["models"]["occupancy"]["version"] == "1"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_rollback_starts_from_the_current_version_of_any_operator(here, call):
     config = with_two_versions(here, call)
     assert call("fleet", "issue", "night", "--role", "operator")[0] == 0

@@ -114,7 +114,7 @@ def test_jpeg_frames_are_exported_in_their_size_and_colours(garage, filmed):
     assert "warning" not in printed
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_memory_does_not_grow_with_the_drive(garage, filmed):
     def peak_bytes(frames):
         garage.record("drive", *filmed(FRAMES[number % 6] for number in range(frames)))
@@ -290,7 +290,7 @@ def test_failed_export_leaves_no_file(garage, names, reason, out):
     assert garage.files() == before
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("out", ["out.npz", "out.jsonl"])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_interrupted_export_leaves_no_file(garage, number, out):
@@ -308,7 +308,7 @@ def test_interrupted_export_leaves_no_file(garage, number, out):
     assert garage.files() == before
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("frames", [30, 60], ids=["the archive", "the temporary files"])
 def test_full_disk_is_named_and_left_empty(garage, filmed, frames):
     garage.record("drive", *filmed([FRAMES[0]] * frames))

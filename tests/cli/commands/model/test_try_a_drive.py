@@ -81,6 +81,7 @@ def scores(line):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("model", "options", "shape", "axes"),
     [
@@ -115,7 +116,7 @@ async def test_pictures_on_a_topic_give_the_devices_results(drive, model, option
     assert_one_line(drive.run("drive", "--mean", 0), "without --deviation")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_export_before_the_first_version_has_the_pictures_that_this_version_will_get(drive):
     async def act():
         await until(lambda: drive.count(PICTURE_TOPIC) > 4, "pictures")
@@ -136,7 +137,7 @@ async def test_export_before_the_first_version_has_the_pictures_that_this_versio
     assert "are resized again" in drive.run("drive", "--size", 12, 8).out
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_cameras_pictures_are_published_only_while_they_are_requested(drive, monkeypatch):
     async def five_runs():
         decided = pi.worker["inferences"]
@@ -177,7 +178,7 @@ async def test_cameras_pictures_are_published_only_while_they_are_requested(driv
         assert not drive.count(PICTURE_TOPIC)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_pictures_of_a_recording_reach_no_other_subscriber(drive):
     async def act():
         await until(lambda: drive.count(PICTURE_TOPIC) > 2, "pictures")

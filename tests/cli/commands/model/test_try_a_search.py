@@ -20,6 +20,7 @@ def line(topic, payload, *, retained=False):
     return MessageLine(time.time_ns() // 1_000_000, topic, payload.decode(), 0, retained)
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("is_filtered", [False, True])
 async def test_rows_follow_from_the_ground_at_the_start_its_age_and_later_scans(is_filtered):
     async with search_fleet() as fleet:

@@ -188,6 +188,7 @@ def test_output_that_is_no_terminal_gets_one_picture(port):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("end", "status"), [(b"q", 0), (b"\x03", 130), (signal.SIGTERM, 128 + signal.SIGTERM)]
 )

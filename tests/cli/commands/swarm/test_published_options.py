@@ -65,7 +65,7 @@ async def operator(folder):
         yield Operator(folder, await fleet.add_device({"device": "r1", **tables}))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_edited_labels_are_named_and_do_not_change_an_earlier_version(folder, operator):
     await operator.publish("detect-1")
     assert "folder now gives" not in await operator.publish()

@@ -165,7 +165,7 @@ def at_a_terminal(directory, *answers):
         os.close(controller)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_password_is_typed_twice_without_echo(tmp_path):
     seen, code = at_a_terminal(tmp_path, PASSWORD, PASSWORD)
     assert code == 0, seen
@@ -178,7 +178,7 @@ def test_password_is_typed_twice_without_echo(tmp_path):
     assert matches(PASSWORD.encode(), read_users(tmp_path / "users").users["anna"].stored)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_running_device_applies_changes_of_its_users(call, tmp_path, quick_hashes):
     config = device_toml(tmp_path, "[users]\n")
     assert_one_line(call("run", "--config", config), "flockmq user add NAME --file")

@@ -66,7 +66,7 @@ def test_one_walk_gives_the_floor_and_the_delay(optics, path, kind, aspect, dela
         assert view.place("person", optics.box(*path(at_s))) == pytest.approx(on_map(at_s), abs=0.3)
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("path", "others", "lack"),
     [
@@ -109,7 +109,7 @@ def test_only_the_camera_that_has_turned_is_named():
     assert check.turn_deg(bumped) == pytest.approx(2, abs=0.4)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.virtual_time
 async def test_command_calibrates_a_camera_which_later_reports_a_bump(capsys):
     async with LocalFleet() as fleet:

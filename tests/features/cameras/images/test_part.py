@@ -35,6 +35,7 @@ async def listed(device):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("access", ["", "device", "fleet"])
 async def test_pictures_go_only_where_their_owner_allows(tmp_path, monkeypatch, access):
     monkeypatch.setattr(device_pictures, "POLL_S", 0.05)

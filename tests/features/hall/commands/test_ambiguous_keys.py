@@ -29,6 +29,7 @@ def remedies(device):
     return re.findall(r"ambiguous_keys = {.*?}", str(device.report()["problems"]))
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("scan", "pose", "key"),
     [
@@ -119,6 +120,7 @@ async def test_somebody_whose_age_is_that_of_their_track_is_no_glimpse():
         assert await robot.limit_after(7) == 0
 
 
+@pytest.mark.long
 async def test_robot_whose_pose_may_be_unusable_also_counts_at_its_last_place():
     async with LocalFleet() as fleet:
         other = await Vehicle("r2", 13.2).start(fleet)

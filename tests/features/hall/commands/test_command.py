@@ -96,6 +96,7 @@ async def test_no_result_is_published_after_the_stop():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("name", ["camera", "camera/door"])
 @pytest.mark.parametrize("fault", ["hangs", "is cut off", "is killed"])
 async def test_lost_observer_gives_the_fallback_within_the_age_although_results_go_on(name, fault):

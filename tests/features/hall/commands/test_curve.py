@@ -93,7 +93,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_device_resumes_without_numpy_or_a_worker_and_pauses_at_its_stop(tmp_path):
     pause = {"topic": "do", "at": 0, "until": 1, "on": "stop", "off": "go"}
     settings = curve_settings(pause=pause) | {"state": str(tmp_path), "broker": {"port": 0}}

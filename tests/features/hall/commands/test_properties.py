@@ -159,13 +159,14 @@ def assert_no_faster(scene, *changes):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @given(SCENES, st.sampled_from(list(CHANGES)))
 def test_no_change_makes_a_command_less_safe(scene, change):
     assert_no_faster(scene, change)
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("guard", [GUARDS[0], GUARDS[-1]], ids=["bare", "reach"])
 def test_no_change_frees_a_robot_from_somebody_whom_one_camera_sees(form, guard):
@@ -179,7 +180,7 @@ def test_no_change_frees_a_robot_from_somebody_whom_one_camera_sees(form, guard)
         assert all(map(float.__le__, run(speeds(scene, change)), usual)), change
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @given(
     SCENES.filter(lambda scene: "model" in FORMS[scene.form]),
     st.sampled_from([None, "silence", "silence of all", "blindness"]),

@@ -23,7 +23,7 @@ async def stopped(**command):
     return drive
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     "blind",
     [None, {"covers": None, "is_partial": True}, {"covers": None}, {"covers": area(5, 5, 9, 9)}],

@@ -40,6 +40,7 @@ async def test_robot_stops_before_the_edge_of_one_that_has_failed(loss):
         assert 1.79 < other.x - one.x < 1.9
 
 
+@pytest.mark.long
 async def test_robot_is_unaffected_by_the_loss_of_a_distant_one_whose_pose_has_fields():
     async with LocalFleet() as fleet:
         one, other = Vehicle("r1"), Vehicle("r2", 3)
@@ -106,6 +107,7 @@ async def test_robot_does_not_start_without_watched():
             await robot.start(fleet)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("y_m", "has_watched"), [(1.5, True), (1.5, False), (-10, True)])
 async def test_impossible_pose_never_starts_a_waiting_robot(y_m, has_watched):
     async with LocalFleet() as fleet:
@@ -123,6 +125,7 @@ async def test_impossible_pose_never_starts_a_waiting_robot(y_m, has_watched):
         assert await robot.limit_after(3) > 0
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("robot_y", "place"),
     [(0, (0.3, 0.75)), (0.2, (0.1, 1.1)), (-8.3, (0.3, -9.05))],
@@ -141,6 +144,7 @@ async def test_place_on_which_nobody_can_stand_is_seen_with_the_ground_beside_it
         assert await robot.limit_after(3) == 0.2
 
 
+@pytest.mark.long_cases
 @pytest.mark.parametrize("view_deg", [270, 180, 120, 87])
 async def test_robot_with_a_sensor_at_its_bumper_drives_as_the_guide_and_doctor_advise(view_deg):
     advised = int(re.search(rf"\n\| {view_deg}° \| \d+ \| (\d+) \|", GUIDE)[1])

@@ -27,7 +27,7 @@ def problems(vehicle, kind):
     return [each["what"] for each in vehicle.report()["problems"] if each["kind"] == kind]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_alert_outlasts_its_camera_and_a_crash_until_the_release():
     async with LocalFleet() as fleet:
         vehicle = await fleet.add_device(VEHICLE)
@@ -46,6 +46,7 @@ async def test_alert_outlasts_its_camera_and_a_crash_until_the_release():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("dead_s", [0, 3, 4])
 async def test_alert_outlasts_a_crash_from_which_the_camera_does_not_return(dead_s):
     async with LocalFleet() as fleet:
@@ -57,7 +58,7 @@ async def test_alert_outlasts_a_crash_from_which_the_camera_does_not_return(dead
         assert await is_paused_after(15, fleet.device("vehicle"))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_miss_of_a_person_who_is_already_stored_outlasts_a_crash():
     async def scan(seconds, **scans):
         for _ in range(seconds * 5):
@@ -90,6 +91,7 @@ async def test_observer_is_named_until_it_has_reported_a_used_kind():
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("content", [b'[{"frame": "ma', b'[{"frame": "\xff"}]', b"[{}]"])
 async def test_damaged_file_is_kept_and_named_and_later_objects_are_stored(content, caplog):
     async with LocalFleet() as fleet:

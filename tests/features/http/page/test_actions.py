@@ -33,6 +33,7 @@ async def publish(page, topic, payload):
     await page.get_by_role("button", name="Publish", exact=True).click()
 
 
+@pytest.mark.long
 def test_kill_says_that_it_waits_until_the_device_is_lost(run, tmp_path):
     killed = []
 
@@ -57,6 +58,7 @@ def test_kill_says_that_it_waits_until_the_device_is_lost(run, tmp_path):
     run(story, tmp_path, drills={"kill": killed.append, "cut the network": killed.append})
 
 
+@pytest.mark.long
 def test_forget_asks_first_and_a_refusal_does_not_look_like_a_confirmation(run, tmp_path):
     labels = {"labels": [{"label": "worn", "examples": 3, "devices": []}]}
     orders = []
@@ -92,6 +94,7 @@ def test_forget_asks_first_and_a_refusal_does_not_look_like_a_confirmation(run, 
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_removing_a_zone_asks_first(run, tmp_path):
     orders = []
 
@@ -115,6 +118,7 @@ def test_removing_a_zone_asks_first(run, tmp_path):
     run(story, tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("topic", "payload", "reason"),
     [
@@ -139,6 +143,7 @@ def test_mistake_is_refused_and_is_no_problem_of_the_device(
     in_browser(story)
 
 
+@pytest.mark.long
 def test_refusal_after_a_wait_is_no_problem_of_the_device_either(in_browser, tmp_path):
     async def story(page):
         async with device_on(page, tmp_path) as device:
@@ -153,6 +158,7 @@ def test_refusal_after_a_wait_is_no_problem_of_the_device_either(in_browser, tmp
     in_browser(story)
 
 
+@pytest.mark.long
 def test_merged_value_offers_an_addition_and_other_values_of_the_device_offer_nothing(
     in_browser, tmp_path
 ):

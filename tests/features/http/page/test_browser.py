@@ -190,6 +190,7 @@ def test_team_has_its_searched_ground_and_its_targets_on_the_map(tmp_path, page)
     assert (PICTURES / "team.png").stat().st_size <= PICTURE_BYTES_MAX
 
 
+@pytest.mark.long
 def test_ages_count_on_while_no_answer_comes(run, tmp_path):
     async def story(here, page):
         await here.node.publish("flock/v1/town/sensor/a/pose", b'{"x_m": 1}')

@@ -82,6 +82,7 @@ def near(points):
     return pytest.approx(np.array(points), abs=0.004)
 
 
+@pytest.mark.long
 def test_what_is_drawn_with_the_mouse_loads_as_device_toml(in_browser, tmp_path):
     async def story(page):
         async with fleet(tmp_path, "device") as (shop, _, _), opened(page, shop) as user:
@@ -213,6 +214,7 @@ def test_drawing_is_saved_for_another_device_and_taken_back(in_browser, tmp_path
     in_browser(story)
 
 
+@pytest.mark.long
 def test_dark_camera_does_not_say_that_nothing_is_in_sight(in_browser, tmp_path):
     cv2.imwrite(night := str(tmp_path / "night.png"), np.zeros((240, 320, 3), np.uint8))
 

@@ -27,7 +27,7 @@ async def test_page_names_clients_and_what_they_send(tmp_path):
     assert (value["origin"], value["clients"]) == ("a", ["esp"])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_dashboard_shows_for_whom_messages_wait(run, tmp_path):
     async def story(here, page):
         here.node.clients.log_cursor("hub", ["esp/#"], 60)

@@ -20,6 +20,7 @@ async def open_topics(page):
     return page.locator("#tree"), page.locator("#value")
 
 
+@pytest.mark.long
 def test_expired_values_leave_topics(run, tmp_path):
     async def story(here, page):
         def retain(topic, seconds):
@@ -46,6 +47,7 @@ def old_obstacle(site, left_s):
     return Delivered("b", 1, 1, 0, topic, payload, False, False, published_ns=published_ns)
 
 
+@pytest.mark.long
 @needs_mosquitto
 def test_obstacle_of_another_site_from_before_the_page_leaves_when_it_expires(in_browser, tmp_path):
     async def story(page):
@@ -61,6 +63,7 @@ def test_obstacle_of_another_site_from_before_the_page_leaves_when_it_expires(in
     in_browser(story, viewport=WHOLE_PAGE)
 
 
+@pytest.mark.long
 def test_value_says_what_is_still_retained_and_that_a_selection_holds_it(run, tmp_path):
     async def story(here, page):
         here.node.publish_nowait("home/lamp", b"A", retained=True)

@@ -16,6 +16,7 @@ RESULT = Inference(
 ROCKS = {"shape": [1, 2, 2], "columns": ["x", "mine"], "rows": [[1.5, 1], [None, 0]]}
 
 
+@pytest.mark.long
 def test_inputs_are_asked_for_only_in_view_and_shown_by_column(run, tmp_path):
     async def story(here, page):
         def show(**fields):

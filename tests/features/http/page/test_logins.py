@@ -59,6 +59,7 @@ async def check_dashboard(page, device, who="user anna (operator)"):
     assert device.node.clients.counters.logins_refused == 0
 
 
+@pytest.mark.long
 def test_changed_password_asks_for_a_new_login(in_browser, config):
     async def story(page):
         async with Device(config) as device:
@@ -73,6 +74,7 @@ def test_changed_password_asks_for_a_new_login(in_browser, config):
     in_browser(story, http_credentials=ANNA)
 
 
+@pytest.mark.long
 def test_password_over_https(in_browser, https_config):
     async def story(page):
         async with Device(https_config) as device:
@@ -83,6 +85,7 @@ def test_password_over_https(in_browser, https_config):
     in_browser(story, http_credentials=ANNA, ignore_https_errors=True)
 
 
+@pytest.mark.long
 def test_client_certificate_until_it_is_revoked(chromium, in_browser, https_config, fleet):
     runner, _ = chromium
     desk, device = fleet.join("desk", Role.OPERATOR), Device(https_config)

@@ -44,7 +44,7 @@ HALL = (
 )
 
 
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize(("width", "height"), [(1440, 900), (390, 844)])
 def test_map_is_on_the_first_screen_and_a_click_says_who_sees_an_object(
     run, tmp_path, width, height
@@ -97,6 +97,7 @@ def running(device, **result):
     )
 
 
+@pytest.mark.long
 def test_map_has_links_versions_and_results_and_counts_objects_by_kind(run, tmp_path):
     cars = [track(f"{number}-a", "car", 3 * number, 5) for number in range(1, 61)]
     messages = (
@@ -142,6 +143,7 @@ IS_PAINTED = """([canvas, across, down]) => {
 """Whether the map has paint at a point, which is given as fractions of its width and height."""
 
 
+@pytest.mark.long
 def test_classes_differ_in_shape_and_keep_it_and_a_reported_size_is_drawn(run, tmp_path):
     symbols = """all => Object.fromEntries(all.map(
         (item) => [item.textContent, item.querySelector("polygon").getAttribute("points")]
@@ -171,6 +173,7 @@ def test_classes_differ_in_shape_and_keep_it_and_a_reported_size_is_drawn(run, t
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_map_shows_what_is_left_of_the_ground_and_of_each_class(run, tmp_path):
     block = 0, 0, 20, 10  # 10 by 5 m
     south_west = zlib.compress((b"\1" * 10 + b"\0" * 10) * 5 + b"\0" * 100)
@@ -206,6 +209,7 @@ def test_map_shows_what_is_left_of_the_ground_and_of_each_class(run, tmp_path):
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_ground_is_hatched_only_on_a_map_that_has_had_scans(run, tmp_path):
     is_hatched = """canvas => {
         const { data } = canvas.getContext("2d").getImageData(20, 20, 20, 20);
@@ -232,6 +236,7 @@ def test_ground_is_hatched_only_on_a_map_that_has_had_scans(run, tmp_path):
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_page_without_coordinates_has_no_map_but_shows_a_caption_as_text(run, tmp_path):
     async def story(here, page):
         here.node.publish_nowait(*obstacle("b", "o-1"))
@@ -246,6 +251,7 @@ def test_page_without_coordinates_has_no_map_but_shows_a_caption_as_text(run, tm
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_robot_shows_its_newest_command_and_why_it_falls_back(run, tmp_path):
     async def drive(here):
         while True:
@@ -304,7 +310,7 @@ def test_stop_of_another_device_is_shown_on_a_map_of_nav2(in_browser, tmp_path):
     in_browser(story)
 
 
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize(("width", "height"), [(1366, 768), (1440, 900), (390, 844)])
 def test_problems_above_the_map_are_shown_whole(run, tmp_path, width, height):
     problems = [
@@ -328,6 +334,7 @@ def test_problems_above_the_map_are_shown_whole(run, tmp_path, width, height):
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_class_is_spelt_as_an_agent_has_reported_it(run, tmp_path):
     async def story(here, page):
         here.node.publish_nowait(*landmark("2-b", "agv", 15, 2))

@@ -15,6 +15,7 @@ from tests.support.waiting import DEADLINE_S, until
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_computer_that_slept_connects_again(run, tmp_path):
     async def story(here, page):
         entered, frames = [], []
@@ -34,6 +35,7 @@ def test_computer_that_slept_connects_again(run, tmp_path):
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_address_may_contain_name_and_password(run, tmp_path, quick_hashes):
     path = written(tmp_path / "users", f"anna viewer {hash_password(b'secret')}")
 
@@ -44,6 +46,7 @@ def test_address_may_contain_name_and_password(run, tmp_path, quick_hashes):
     run(story, tmp_path, users=UsersAt(Users(path), Anonymous.REFUSED))
 
 
+@pytest.mark.long
 def test_page_says_what_it_leaves_out(run, tmp_path):
     async def story(here, page):
         for number in range(1_500):
@@ -77,6 +80,7 @@ def test_page_says_what_it_leaves_out(run, tmp_path):
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_page_of_a_single_device_shows_its_readings_at_once(run, tmp_path):
     async def story(here, page):
         topic = topic_names.sensor_topic(site=SITE, device="a", name="hall")
@@ -98,6 +102,7 @@ def test_page_of_a_single_device_shows_its_readings_at_once(run, tmp_path):
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_operator_finds_a_reading_and_keeps_the_place(run, tmp_path):
     async def story(here, page):
         def measure(ppm):
@@ -128,6 +133,7 @@ def test_operator_finds_a_reading_and_keeps_the_place(run, tmp_path):
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_lost_devices_and_silent_sensors_on_a_phone(run, tmp_path):
     names = ["a-device-with-a-very-long-name-1", "b", "c"]
 
@@ -165,6 +171,7 @@ def test_lost_devices_and_silent_sensors_on_a_phone(run, tmp_path):
     run(story, tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("width", "height", "colours"), [(1440, 900, "light"), (390, 844, "dark")])
 def test_page_stands_still_and_can_be_read_also_without_a_connection(
     run, tmp_path, width, height, colours

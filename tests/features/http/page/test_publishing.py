@@ -10,6 +10,7 @@ PAYLOAD = '{"b":1.0,"2":[1e3,{}],"b":"\\u00fc, \\"{x}\\":  y"}'
 INDENTED = '{\n  "b": 1.0,\n  "2": [\n    1e3,\n    {}\n  ],\n  "b": "\\u00fc, \\"{x}\\":  y"\n}'
 
 
+@pytest.mark.long
 def test_double_click_publishes_once_and_json_keeps_its_spelling(run, tmp_path):
     async def story(here, page):
         sent = []

@@ -15,6 +15,7 @@ from tests.features.http.page.pages import heartbeat, layout, resources, status
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_each_robot_shows_its_reasons_and_is_stopped_only_once_its_motors_are(run, tmp_path):
     async def story(here, page):
         def tell(rover, stop, **reasons):

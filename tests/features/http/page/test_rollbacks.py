@@ -142,7 +142,7 @@ async def test_only_the_version_that_was_offered_is_published(tmp_path):
     await run(story, tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_dashboard_names_the_target_and_the_outcome(in_browser, tmp_path):
     async def with_page(page):
         async def story(here):

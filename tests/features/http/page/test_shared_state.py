@@ -33,7 +33,7 @@ def test_element_that_contains_the_separator_reads_as_one():
     assert shared_record("set", "tasks", {"a · b", "c"}) == ("set/tasks", [2, ['"a · b"', "c"]])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_counters_and_sets_are_shown_also_when_they_are_empty(run, tmp_path):
     async def story(here, page):
         async def shows(*texts):
@@ -61,7 +61,7 @@ def test_counters_and_sets_are_shown_also_when_they_are_empty(run, tmp_path):
     run(story, tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_table_is_shown_with_its_first_keys_until_it_is_empty(run, tmp_path):
     async def story(here, page):
         feed = RecordFeed(here.node, here.world)

@@ -13,6 +13,7 @@ IS_ON_SCREEN = """() => {
 }"""
 
 
+@pytest.mark.long
 def test_tapped_value_comes_onto_the_screen_of_a_phone(run, tmp_path):
     async def story(here, page):
         for number in range(30):

@@ -187,7 +187,7 @@ def test_topics_beyond_the_memory_are_left_out(node, topics, monkeypatch):
     assert answer["rows"][-1]["name"].startswith("499")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_hundred_thousand_topics(node, topics):
     for number in range(100_000):
         node.send(f"t/{number % 100}/{number}", b"")

@@ -26,6 +26,7 @@ RESULT = Inference(
 )  # fmt: skip
 
 
+@pytest.mark.long
 def test_rover_has_a_speed_only_while_its_motors_follow_the_model(in_browser, tmp_path):
     (tmp_path / "rover.toml").touch()
     config = {
@@ -58,6 +59,7 @@ def test_rover_has_a_speed_only_while_its_motors_follow_the_model(in_browser, tm
     in_browser(story)
 
 
+@pytest.mark.long
 def test_rover_whose_stop_is_lifted_says_what_it_waits_for(in_browser, tmp_path):
     async def story(page):
         async with LocalFleet(sends_go=False) as fleet:
@@ -77,6 +79,7 @@ def test_rover_whose_stop_is_lifted_says_what_it_waits_for(in_browser, tmp_path)
     in_browser(story)
 
 
+@pytest.mark.long
 def test_crashed_agent_replaces_the_speed_and_the_reasons_that_it_causes(run, tmp_path):
     told = {"stop": STOP_OFF}
 
@@ -98,6 +101,7 @@ def test_crashed_agent_replaces_the_speed_and_the_reasons_that_it_causes(run, tm
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_lost_device_is_the_headline_before_its_problem_is_listed(run, tmp_path):
     async def story(here, page):
         here.problems.update = lambda _: ()
@@ -109,6 +113,7 @@ def test_lost_device_is_the_headline_before_its_problem_is_listed(run, tmp_path)
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_refused_login_is_listed_below_the_headline(run, tmp_path):
     refused = Problem("clients_logins_refused", "logins refused", NOTE, "a", why="r1 tried it")
 
@@ -122,6 +127,7 @@ def test_refused_login_is_listed_below_the_headline(run, tmp_path):
     run(story, tmp_path)
 
 
+@pytest.mark.long
 def test_name_at_the_beginning_of_a_text_keeps_its_case(run, tmp_path):
     split = Problem("split", "cellar is cut off", why="gateway hears it", do="mosquitto must run")
 

@@ -86,7 +86,7 @@ def test_classes_do_not_tie_where_quantised_logits_saturate(tmp_path, name, devi
 
 
 @pytest.mark.slow
-@pytest.mark.long_cases(keep_every=7)
+@pytest.mark.long_cases
 @pytest.mark.parametrize("name", FILES)
 @pytest.mark.parametrize("source", ["answers", "lessons"])
 def test_one_device_improves_each_kind_of_file_and_is_unprotected(tmp_path, name, source):
@@ -132,7 +132,7 @@ def test_liar_among_three_spoils_the_refit_but_gets_no_package(tmp_path, small, 
 
 
 @pytest.mark.slow
-@pytest.mark.long_cases(keep_every=3)
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     ("tamper", "sentence"),
     [
@@ -211,8 +211,7 @@ def test_outage_does_not_make_a_minority_decide(tmp_path, small):
     assert fleet.refit().objection == "only 2 of 4 devices have improved"
 
 
-@pytest.mark.slow
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.parametrize("devices", [1, 5])
 def test_teacher_that_guesses_gives_no_package(tmp_path, small, devices):
     guesses = {"relabel": lambda shown: np.random.default_rng(shown).integers(4, size=len(shown))}

@@ -122,6 +122,7 @@ def usual_priority(monkeypatch):
     monkeypatch.setattr(fitter_process, "lower_priority", lambda *_, **__: None)
 
 
+@pytest.mark.long
 async def test_operator_refits_publishes_and_rolls_back(fleet, usual_priority):
     await fleet.start(a=None, b=70, c=70, d=3)
 
@@ -183,6 +184,7 @@ async def test_only_an_operators_request_for_these_devices_is_accepted(fleet):
     assert "operator revoked" in (await fleet.call(fleet.signed(Request()))).refused
 
 
+@pytest.mark.long
 async def test_new_refit_replaces_the_last_whose_requests_are_then_refused(fleet, usual_priority):
     await fleet.start(a=20)
     first, process = await fleet.begin()

@@ -38,7 +38,7 @@ def test_every_block_is_valid_bash():
             subprocess.run(["bash", "-n", "-c", block.text], check=True)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_first_device_of_a_fleet_classifies_the_picture(tmp_path):
     fetch = blocks(PAGE, "3. Install flockmq, and fetch a model")[1].text
     (start,), (classify,) = (

@@ -59,6 +59,7 @@ def test_folders_own_test_passes(my_swarm):
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.long
 def test_printed_lines_roll_a_detector_out_and_back(my_swarm):
     def publish(version):
         (line,) = (line for line in printed.splitlines() if " detect-2 --host" in line)
@@ -82,6 +83,7 @@ def test_printed_lines_roll_a_detector_out_and_back(my_swarm):
         poll_until(lambda: report(swarm.port)["problems"], lambda problems: not problems)
 
 
+@pytest.mark.long
 @pytest.mark.timeout(2 * CATCH_UP_S)
 async def test_rover_slows_for_a_person_whom_only_its_neighbour_sees(my_swarm):
     edit(my_swarm / "rover.toml", "nearest.distance_m", "nearest.person.distance_m")  # not a rock
@@ -126,6 +128,7 @@ async def until_problem(swarm, rover, text):
     await until(has_it, f"a problem with {text!r}")
 
 
+@pytest.mark.long
 async def test_blind_rover_stands_beside_one_that_sees_and_drives_again(my_swarm, monkeypatch):
     cameras = {"r1.mp4": LiveCamera(), "r2.mp4": LiveCamera()}
 
@@ -146,6 +149,7 @@ async def test_blind_rover_stands_beside_one_that_sees_and_drives_again(my_swarm
         await swarm.wait_for("r1", pose("r1"), drives)
 
 
+@pytest.mark.long
 def test_rover_stands_until_it_has_a_detector(my_swarm):
     def said():
         return " ".join(output_of("status", "-p", swarm.port).split())
@@ -161,6 +165,7 @@ def test_rover_stands_until_it_has_a_detector(my_swarm):
         poll_until(lambda: report(swarm.port)["forecast"], bool)
 
 
+@pytest.mark.long
 async def test_camera_without_measures_is_a_problem(my_swarm):
     edit(my_swarm / "rover.toml", "height_m = 0.3\ntilt_deg = 0\n", "")
     async with LocalSwarm(my_swarm, devices=1) as swarm:

@@ -45,7 +45,7 @@ EXPECTED = [
 """What each command of the page must print, in their order."""
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_index_quotes_messages_of_the_code():
     index = (ROOT / "docs/reference/warnings.md").read_text()
     quoted = re.findall(r'(?m)^\| "(.*?)" \|', index)

@@ -110,7 +110,7 @@ async def test_device_fills_a_model_with_the_last_readings(tmp_path, shape):
         )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(shutil.which("ip") is None, reason="no iproute2")
 def test_model_is_rolled_out_and_back(tmp_path):

@@ -36,7 +36,7 @@ def type_in(machine, line):
         machine.shell(command)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(400)
 @pytest.mark.skipif(shutil.which("ip") is None, reason="no iproute2")
 @pytest.mark.parametrize("installed", [pytest.param("all", marks=pytest.mark.long), "core"])

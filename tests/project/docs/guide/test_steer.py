@@ -45,7 +45,7 @@ def test_page_is_short():
     assert len((ROOT / PAGE).read_text().split()) <= 1600
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
     "train",
@@ -123,7 +123,7 @@ def save_constant_pilot(folder, image, **outputs):
     (folder / "stick.txt").write_text("")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("outputs", [{"output_0": [0.5, 0.5]}, {"command": [0.5]}], ids=str)
 def test_pilot_with_other_outputs_is_explained_and_leaves_the_joystick_working(folder, outputs):
     save_constant_pilot(folder, "image", **outputs)
@@ -135,7 +135,7 @@ def test_pilot_with_other_outputs_is_explained_and_leaves_the_joystick_working(f
     assert printed.count("cannot drive") == printed.count("this is r1") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_pilot_with_the_names_of_donkeycar_drives(folder):
     (line,) = re.findall(r"`(steering, throttle = .*?)`", section(OWN_PILOT, "Other frameworks"))
     edit(folder / "agent.py", 'steering, throttle = result.outputs["command"]', line)

@@ -68,7 +68,7 @@ def put(yard, name, place):
     return body
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_rover_fetches_a_piece_behind_a_dead_rover_without_touching_it():
     async with swarm_with(2.7 - 0.2j, r2=1.2 + 0j, devices=2) as (swarm, yard):
         with held(yard):
@@ -80,7 +80,7 @@ async def test_rover_fetches_a_piece_behind_a_dead_rover_without_touching_it():
         assert (yard.bumps, yard.bodies["r2"].picks) == (0, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_both_halves_of_a_split_team_keep_collecting():
     async with swarm_with(2 + 0j, -1 + 4j, r2=-3 + 4j, devices=2) as (swarm, yard):
         with held(yard):
@@ -95,7 +95,7 @@ async def test_both_halves_of_a_split_team_keep_collecting():
         assert not any(swarm.device(name).world.floor("map").lost_robots for name in yard.bodies)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_marked_pieces_survive_missed_frames_and_are_picked_once(tmp_path):
     (block,) = blocks("docs/guide/team.md", "Targets with markers")
     folder = shutil.copytree(FOLDER, tmp_path / "team")
@@ -165,7 +165,7 @@ async def test_rover_whose_device_stalls_stops_before_it_hits_anything(rock_or_r
             assert (yard.bumps, body.speed_mps) == (0, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_rover_that_stands_over_its_piece_does_not_back_into_a_neighbour():
     async with swarm_with(0.15 + 0j, r2=-0.55 + 0j) as (swarm, yard):
         swarm.run("r1", IdealRover("r1", yard, IdealMap(), {"r2": yard.ask("r2", "pose")}).run)

@@ -67,7 +67,7 @@ async def test_silent_client_is_closed_with_its_will_and_a_pinging_one_stays(tmp
         assert watcher.payloads("will") == [device.node.retained_value("will")] == [b"silent"]
 
 
-@pytest.mark.long_cases
+@pytest.mark.long
 @pytest.mark.virtual_time
 @pytest.mark.parametrize(
     "seconds", [pytest.param(20, marks=pytest.mark.slow), pytest.param(600, marks=pytest.mark.long)]
@@ -94,7 +94,7 @@ async def test_hung_subscriber_takes_bounded_memory_and_delays_no_command(tmp_pa
         assert len(asyncio.all_tasks()) < 200
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("is_own_port", [True, False])
 async def test_slow_subscriber_loses_nothing_of_a_burst(tmp_path, is_own_port):

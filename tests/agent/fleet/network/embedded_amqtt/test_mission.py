@@ -60,6 +60,7 @@ async def command_at(device, *words, **options):
     return await asyncio.to_thread(output_of, *words, "-p", port_of(device), **options)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("mosquitto_sub"), reason="needs mosquitto_sub")
 async def test_mission_survives_a_split_a_restart_and_a_rollout(tmp_path):
     good(tmp_path / "models")

@@ -123,6 +123,7 @@ async def test_shared_subscription_gets_the_jobs_that_do_not_enter_the_fleet(tmp
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("qos", [0, 1])
 async def test_jobs_that_do_not_enter_the_fleet_never_reach_a_member_elsewhere(tmp_path, qos):
     def jobs(numbers):
@@ -341,7 +342,7 @@ async def test_topics_that_the_devices_user_may_subscribe_to_enter_the_fleet(tmp
     assert "keep 'private/gas' from crossing" in caplog.text
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_connection_leaves_nothing_for_the_garbage_collector(tmp_path):
     kinds = Connection, Session, PluginSession
     async with device_with(tmp_path) as device:

@@ -123,6 +123,7 @@ async def test_board_that_returns_meanwhile_keeps_its_session(guarded_by, outage
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("clean", [True, False])
 async def test_connected_client_gets_its_messages_afterwards(guarded_by, outage, clean):
     async with (
@@ -151,6 +152,7 @@ async def test_packets_of_a_client_wait_for_a_short_outage(guarded_by, outage):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(
     "packet", [publish("t", b"1", 1), packets.encode_subscribe(1, [("t", 1)])], ids=["pub", "sub"]
 )
@@ -177,6 +179,7 @@ async def test_message_at_qos_0_does_not_wait(guarded_by, outage):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize("has_password", [True, False])
 async def test_device_that_starts_meanwhile_gets_its_rights_afterwards(
     tmp_path, outage, has_password

@@ -37,6 +37,7 @@ async def test_plugin_sees_the_fleet_without_a_subscriber(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.long_cases
 @pytest.mark.parametrize(("qos", "clean"), [(0, True), (1, True), (1, False)])
 async def test_message_of_30_mib_passes_between_clients(tmp_path, qos, clean):
     sent = publish("t", bytes(30 << 20), qos)
@@ -52,7 +53,7 @@ async def test_message_of_30_mib_passes_between_clients(tmp_path, qos, clean):
         assert await outside.messages() == []
 
 
-@pytest.mark.slow_cases
+@pytest.mark.long_cases
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("topic", ["mesh/node/1", "t" * 2000, "t/" * 100], ids=len)
 async def test_topic_that_the_own_port_refuses_works_between_clients(tmp_path, topic):
@@ -71,7 +72,7 @@ async def test_client_id_that_looks_like_a_link_is_an_ordinary_client(tmp_path):
         ]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_1100_clients_connect_at_once_and_evict_no_session(tmp_path):
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard < 4096:
