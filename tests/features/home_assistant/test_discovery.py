@@ -486,9 +486,14 @@ async def test_removed_device_disappears_until_it_is_back(tmp_path, monkeypatch,
         async with Device(config(tmp_path, neighbour=near(other))):
             await until(lambda: len(published(shown)) == 2, "a description")
             topics = published(shown)
-            await remove(target, "lot-1")
+            with monkeypatch.context() as split:  # a device that is heard cannot be removed
+                split.setattr("flockmq_agent.world.snapshot.Snapshot.alive", lambda *_: ())
+                await remove(target, "lot-1")
             await until(lambda: set(topics) <= set(shown.deleted), "a deletion")
             await until(lambda: published(shown) == topics, "the description again")
+        await until(
+            lambda: "lot-1" not in other.world.snapshot().alive(time.monotonic_ns()), "its end"
+        )
         await remove(target, "lot-1")
         await until(lambda: not published(shown), "no description")
     assert "lot-1 is removed" in capsys.readouterr().out
