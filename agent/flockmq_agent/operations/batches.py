@@ -60,7 +60,7 @@ class Lateness(NamedTuple):
 
 class _Progress(NamedTuple):
     number: int = 0
-    """That of the last message that was applied."""
+    """The number of the last message that was applied."""
     timely_ms: int = 0
     """When the last message that was not late took effect. A later one follows it, even if it was made before then."""
 

@@ -56,7 +56,7 @@ class DatagramTransport(Protocol):
 
     @property
     def arrival(self) -> Arrival:
-        """That of the datagram which the socket of `listen` is passing on."""
+        """The arrival of the datagram that the socket of `listen` is passing on."""
 
     def listen(
         self, receive: Callable[[bytes, Address], None], add: Callable[[Channel, Credential], None]
